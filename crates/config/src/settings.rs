@@ -125,7 +125,7 @@ pub struct Settings {
     /// Number of shards of a new cluster, and its minimum [default: 6].
     #[arg(long, env = "FLOTILLA_SHARDS")]
     pub shards: Option<u32>,
-    /// Replicas of each shard, set when the cluster is created [default: 3].
+    /// Replicas of each shard of a new cluster; later, use `cluster set-replicas` [default: 3].
     #[arg(long, env = "FLOTILLA_REPLICAS")]
     pub replicas: Option<u32>,
     /// Failure domain; the replicas of a shard are spread over zones.

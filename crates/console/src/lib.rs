@@ -7,6 +7,7 @@ pub mod demo_note;
 mod error;
 pub mod failover;
 pub mod output;
+pub mod question;
 pub mod resume;
 mod target;
 

@@ -14,6 +14,7 @@ use flotilla_protocol::request::NodeProfile;
 use flotilla_protocol::status::{ArchiveRole, ArchiveStatus, PointStatus};
 use flotilla_types::wire::{DecodeError, decode_with_format, encode_with_format};
 use flotilla_types::{EventClasses, GroupId, NodeId, ReplicaId, ShardId, Space, Timestamp};
+use std::num::NonZeroU32;
 
 /// Ends the text of [`Refusal::NodeRemoved`]. A joining node gets its refusal only as text.
 pub const WAS_REMOVED: &str = "was removed from the cluster";
@@ -167,6 +168,10 @@ pub enum ControlCommand {
     SetLimit {
         database: Space,
         limit: Option<Limit>,
+    },
+    /// Needs `Feature::ReplicaSetting`.
+    SetReplicas {
+        count: NonZeroU32,
     },
 }
 

@@ -146,6 +146,13 @@ fn propose(steps: impl IntoIterator<Item = MemberStep>) -> Step {
     Step::Propose(MembershipChange { steps: steps.into_iter().collect() })
 }
 
+impl GroupRecord {
+    /// Whether the group is settled, and all its former members have left.
+    pub fn is_reached_by(&self, actual: &Membership) -> bool {
+        self.going().next().is_none() && is_settled(self, actual)
+    }
+}
+
 /// Whether the applied configuration has exactly the desired members.
 pub fn is_settled(desired: &GroupRecord, actual: &Membership) -> bool {
     let same = |desired: &[Member], actual: &IdMap<ReplicaId, NodeId>| {

@@ -295,6 +295,11 @@ impl ControlState {
             ControlCommand::SetLimit { database, limit } => {
                 Ok(self.apply_limit(*database, *limit, &mut rows))
             }
+            ControlCommand::SetReplicas { count } => {
+                self.replicas_desired = count.get();
+                rows.push(RowKey::Header);
+                Ok(ControlAnswer::Accepted)
+            }
             ControlCommand::DropShard { shard } => Ok(self.apply_drop_shard(*shard, &mut rows)),
             ControlCommand::RequestShards { total } => {
                 self.layout.shards_requested = *total;

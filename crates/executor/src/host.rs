@@ -5,12 +5,14 @@ use bytes::Bytes;
 use flotilla_commands::{CallLimits, LocalStore};
 use flotilla_gateway::{Gateway, Pending};
 use flotilla_protocol::request::Failure;
-use flotilla_types::{ShardId, Slots};
+use flotilla_types::{Key, ShardId, Slots};
 
 /// The node of an executor.
 pub trait Host: Gateway {
     /// Ends the call with this id.
     fn answer(&self, id: u64, reply: Result<Bytes, Failure>);
+    /// One in `KeyLoad::PER_SAMPLE` commands has this first key. It adds to the load of its shard.
+    fn note_sample(&self, _key: Key) {}
     /// The local replicas, for one pass. Reads may wait for the disk.
     fn local_store(&self) -> Box<dyn LocalStore + '_>;
     fn leads(&self, shard: ShardId) -> bool;

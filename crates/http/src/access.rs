@@ -264,6 +264,8 @@ pub(super) fn check_access(
         | Route::Rebalance
         | Route::AvoidSlowNodes
         | Route::PreferLeaders
+        | Route::SetReplicas
+        | Route::HotKeys
         | Route::Recover
         | Route::JoinTokens
         | Route::JoinTokenCreate

@@ -29,6 +29,11 @@ pub trait Backend: Users + 'static {
     /// Changes whenever users, tokens or members may have changed.
     fn epoch(&self) -> u64;
 
+    /// Whether a rotation has replaced the token. It may still work.
+    fn is_old_token(&self, _token: TokenHash) -> bool {
+        false
+    }
+
     /// The member whose public key has this hash.
     fn member_of(&self, key: TokenHash) -> Option<NodeId>;
 

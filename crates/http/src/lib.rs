@@ -164,10 +164,11 @@ impl Service for HttpServer {
         serve_connection(self, socket, registration)
     }
 
-    fn refuse(
+    fn serve_surplus(
         self: Rc<Self>,
         socket: TcpStream,
         from: IpAddr,
+        _client: Client,
     ) -> impl Future<Output = ()> + 'static {
         self.metrics.connections_refused.increment();
         surplus::serve(self, socket, from)

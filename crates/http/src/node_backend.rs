@@ -79,6 +79,10 @@ impl Backend for NodeBackend {
         self.node.get().map_or(0, |node| node.epoch())
     }
 
+    fn is_old_token(&self, token: TokenHash) -> bool {
+        self.node.get().is_some_and(|node| node.is_old_token(token))
+    }
+
     fn member_of(&self, key: TokenHash) -> Option<NodeId> {
         let has_key = |record: &NodeRecord| {
             tls::hash_of_node_key(&record.profile.security.public_key) == Some(key)

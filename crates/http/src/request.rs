@@ -97,6 +97,11 @@ impl<'a> HttpRequest<'a> {
         } else {
             authenticate(server, connection, &parts.headers, began)?
         };
+        if let Some((name, token)) = caller.as_ref().and_then(|caller| caller.user.as_ref())
+            && server.backend.is_old_token(*token)
+        {
+            server.options.old_tokens.note_use(name);
+        }
         check_access(route, &query, caller.as_deref())?;
         let timeout = query.timeout()?;
         let space = query.database()?;

@@ -67,6 +67,10 @@ pub(super) enum Route<'a> {
     AvoidSlowNodes,
     /// `POST /v1/cluster/prefer-leaders`
     PreferLeaders,
+    /// `POST /v1/cluster/set-replicas`
+    SetReplicas,
+    /// `GET /v1/cluster/hot-keys`
+    HotKeys,
     /// `POST /v1/cluster/recover`
     Recover,
     /// `POST /v1/cluster/authority`
@@ -194,6 +198,8 @@ impl<'a> Route<'a> {
         }
         let (route, is_method, allow) = match path {
             "/v1/cluster" => (Route::Cluster, read, "GET, HEAD"),
+            "/v1/cluster/hot-keys" => (Route::HotKeys, read, "GET, HEAD"),
+            "/v1/cluster/set-replicas" => (Route::SetReplicas, method == Method::POST, "POST"),
             "/v1/cluster/nodes" => (Route::Join, method == Method::POST, "POST"),
             "/v1/cluster/join-tokens" if read => (Route::JoinTokens, true, ""),
             "/v1/cluster/join-tokens" => {
@@ -303,15 +309,19 @@ impl<'a> Route<'a> {
             Route::Backup | Route::BackupRecord | Route::RestoreProgress | Route::Restore => {
                 RouteKind::Admin
             }
-            Route::Cluster | Route::Join | Route::Locate(_) | Route::Databases | Route::Stats => {
-                RouteKind::Cluster
-            }
+            Route::Cluster
+            | Route::HotKeys
+            | Route::Join
+            | Route::Locate(_)
+            | Route::Databases
+            | Route::Stats => RouteKind::Cluster,
             Route::NodeRemove(_)
             | Route::NodeDrain(_)
             | Route::ShardLeader(_)
             | Route::Rebalance
             | Route::AvoidSlowNodes
             | Route::PreferLeaders
+            | Route::SetReplicas
             | Route::Recover
             | Route::ShardSplit(_)
             | Route::ShardMerge(_)
@@ -377,6 +387,7 @@ impl<'a> Route<'a> {
             Route::ShardMerge(_) => Some(&["timeout", "with", "dry_run"]),
             Route::RequestShards => Some(&["timeout", "total", "dry_run"]),
             Route::AvoidSlowNodes => Some(&["timeout", "on"]),
+            Route::SetReplicas => Some(&["timeout", "count", "force", "dry_run"]),
             Route::PreferLeaders => Some(&["timeout", "names"]),
             Route::Rebalance => Some(&["timeout", "paused", "bytes_per_second", "dry_run"]),
             Route::Recover => Some(&["timeout", "plan", "dry_run"]),
@@ -390,6 +401,7 @@ impl<'a> Route<'a> {
             Route::DatabaseSet(_) => Some(&["timeout", "bytes_max", "cache", "force"]),
             Route::Stats => Some(&["timeout", "counts"]),
             Route::JoinTokens
+            | Route::HotKeys
             | Route::RestoreProgress
             | Route::UserCreate
             | Route::UserDelete(_) => Some(&["timeout"]),

@@ -1,9 +1,9 @@
-//! Connections over the limit. Each may send one request for `/livez` or `/metrics`, so that a busy
-//! node is not restarted and stays visible. All other requests get 503.
+//! Connections over the limit. Each may send one request to watch or administer the cluster, so
+//! that a busy node is not restarted and its operator can act. All other requests get 503.
 
 use crate::HttpServer;
 use crate::connection::{Reuse, refuse, serve_with_hyper};
-use crate::route::Route;
+use crate::route::{Route, RouteKind};
 use crate::stream::HttpStream;
 use bytes::BytesMut;
 use flotilla_api::{ErrorCode, Problem};
@@ -17,7 +17,8 @@ use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-const CONNECTION_TIME_MAX: Duration = Duration::from_secs(10);
+/// Longer than the default timeout of a request.
+const CONNECTION_TIME_MAX: Duration = Duration::from_secs(15);
 /// Limits for the first line of the request.
 const LINE_TIME_MAX: Duration = Duration::from_secs(2);
 const LINE_BYTES_MAX: usize = 1 << 10;
@@ -33,7 +34,7 @@ async fn answer(server: Rc<HttpServer>, stream: TcpStream, from: IpAddr) -> io::
     };
     let lacks_tls = server.options.requires_tls && matches!(socket, Socket::Plain(_));
     match timeout(LINE_TIME_MAX, read_line(&mut socket)).await {
-        Ok(Ok(received)) if is_for_monitoring(&received) && !lacks_tls => {
+        Ok(Ok(received)) if is_for_operators(&received) && !lacks_tls => {
             let registration = server.connections.register(from, None);
             let state = &registration.state;
             state.client_key.set(socket.client_key());
@@ -60,9 +61,13 @@ async fn read_line(socket: &mut Socket) -> io::Result<BytesMut> {
     Ok(received)
 }
 
-fn is_for_monitoring(request: &[u8]) -> bool {
+fn is_for_operators(request: &[u8]) -> bool {
     let mut words = request.split(|byte| *byte == b' ');
     let Some(Ok(method)) = words.next().map(hyper::Method::from_bytes) else { return false };
     let Some(Ok(target)) = words.next().map(Uri::try_from) else { return false };
-    matches!(Route::of(&method, target.path()), Route::Livez | Route::Metrics)
+    match Route::of(&method, target.path()) {
+        // A load balancer must send its clients elsewhere, and a copy of the data takes too long.
+        Route::Readyz | Route::Backup | Route::Restore => false,
+        route => matches!(route.kind(), RouteKind::Probe | RouteKind::Cluster | RouteKind::Admin),
+    }
 }

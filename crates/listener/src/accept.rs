@@ -96,8 +96,8 @@ impl AcceptLoop {
             self.send(thread, Command::Close { id }).await;
         }
         let Some(place) = self.admission.connect(self.connections_max) else {
-            // One thread answers all of these, and limits their number.
-            return self.send(0, Command::Refuse(accepted)).await;
+            let client = clients.add_surplus();
+            return self.send(client.thread(), Command::ServeSurplus(accepted, client)).await;
         };
         let client = clients.add(place);
         if self.requires_credentials {

@@ -32,7 +32,8 @@ pub struct Client {
     id: u64,
     thread: usize,
     clients: Clients,
-    _place: ConnectionPermit,
+    /// `None` for a connection over the limit.
+    place: Option<ConnectionPermit>,
 }
 
 impl Clients {
@@ -52,9 +53,18 @@ impl Clients {
         let mut state = self.lock();
         let threads = 0..state.loads.len();
         let thread = threads.min_by_key(|thread| state.loads[*thread]).expect("there is a thread");
+        self.create(&mut state, thread, Some(place))
+    }
+
+    /// One thread serves all connections over the limit, so that it can limit their number.
+    pub(super) fn add_surplus(&self) -> Client {
+        self.create(&mut self.lock(), 0, None)
+    }
+
+    fn create(&self, state: &mut State, thread: usize, place: Option<ConnectionPermit>) -> Client {
         state.loads[thread] += 1;
         state.last_id += 1;
-        Client { id: state.last_id, thread, clients: self.clone(), _place: place }
+        Client { id: state.last_id, thread, clients: self.clone(), place }
     }
 
     /// The id and the thread of the oldest unauthenticated connection, if there are too many.
@@ -83,6 +93,11 @@ impl Client {
         self.thread
     }
 
+    /// Whether it came when all places were taken. It then serves only to administer the node.
+    pub fn is_surplus(&self) -> bool {
+        self.place.is_none()
+    }
+
     pub fn mark_authenticated(&self) {
         self.clients.lock().unauthenticated.remove(&self.id);
     }
@@ -91,7 +106,7 @@ impl Client {
     pub fn try_stay(&self, connections_max: usize) -> bool {
         let mut state = self.clients.lock();
         if !state.unauthenticated.contains_key(&self.id) {
-            return true;
+            return !self.is_surplus();
         }
         let count = state.staying.len();
         if count < connections_max * STAYING_PERCENT / 100 {
@@ -111,7 +126,9 @@ impl Client {
     }
 
     pub fn mark_unauthenticated(&self) {
-        self.clients.lock().unauthenticated.insert(self.id, self.thread);
+        if !self.is_surplus() {
+            self.clients.lock().unauthenticated.insert(self.id, self.thread);
+        }
     }
 }
 

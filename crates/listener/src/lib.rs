@@ -19,6 +19,7 @@ pub mod bind;
 pub mod client_socket;
 pub mod clients;
 pub mod counts;
+pub mod old_tokens;
 pub mod options;
 pub mod per_thread;
 mod receive_buffer;

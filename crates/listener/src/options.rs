@@ -1,6 +1,7 @@
 //! The settings of a listener for clients.
 
 use crate::audit::AuditLog;
+use crate::old_tokens::OldTokenUses;
 use crate::per_thread::PerThread;
 use crate::redis_metrics::RedisMetrics;
 use flotilla_config::FirstUsers;
@@ -37,6 +38,7 @@ pub struct ListenerOptions {
     pub first_users: FirstUsers,
     pub audit: Option<AuditLog>,
     pub redis_metrics: Arc<PerThread<RedisMetrics>>,
+    pub old_tokens: Arc<OldTokenUses>,
     pub scripts: Scripts,
     /// Whether Redis clients may use `CLUSTER`.
     pub has_cluster_commands: bool,
@@ -71,6 +73,7 @@ impl Default for ListenerOptions {
             first_users: FirstUsers::default(),
             audit: None,
             redis_metrics: Arc::default(),
+            old_tokens: Arc::default(),
             scripts: Scripts::default(),
             has_cluster_commands: true,
             memory: MemoryBudget::default(),

@@ -16,8 +16,8 @@ use tokio::time::MissedTickBehavior;
 const LOG_TARGET: &str = "flotilla_server::listener::serve";
 
 /// Connections over the limit that get an answer at the same time. A further one replaces the
-/// oldest, so silent clients cannot keep a probe out.
-const REFUSALS_MAX: usize = 64;
+/// oldest, so silent clients cannot keep a probe or an administrator out.
+const SURPLUS_MAX: usize = 64;
 
 /// The server of a protocol on one thread.
 pub trait Service: 'static {
@@ -28,11 +28,13 @@ pub trait Service: 'static {
         client: Client,
     ) -> impl Future<Output = ()> + 'static;
 
-    /// Answers a connection over the limit, within a limited time.
-    fn refuse(
+    /// Serves an administrator on a connection over the limit, within a limited time. Other clients
+    /// get an error.
+    fn serve_surplus(
         self: Rc<Self>,
         socket: TcpStream,
         from: IpAddr,
+        client: Client,
     ) -> impl Future<Output = ()> + 'static;
 
     fn sweep_interval(&self) -> Duration;
@@ -47,7 +49,7 @@ pub trait Service: 'static {
 /// From the accept loop to a thread.
 pub(super) enum Command {
     Serve(Accepted, Client),
-    Refuse(Accepted),
+    ServeSurplus(Accepted, Client),
     Close { id: u64 },
     Drain,
 }
@@ -66,9 +68,9 @@ pub struct Tasks {
     /// Each returns the id of its client.
     serving: JoinSet<u64>,
     by_client: BTreeMap<u64, AbortHandle>,
-    refusing: JoinSet<()>,
+    surplus: JoinSet<()>,
     /// Oldest first.
-    refusals: VecDeque<AbortHandle>,
+    surplus_order: VecDeque<AbortHandle>,
 }
 
 impl Accepted {
@@ -113,7 +115,9 @@ impl ConnectionQueue {
                     Some(Command::Serve(accepted, client)) => {
                         tasks.serve(&service, accepted, client);
                     }
-                    Some(Command::Refuse(accepted)) => tasks.refuse(&service, accepted).await,
+                    Some(Command::ServeSurplus(accepted, client)) => {
+                        tasks.serve_surplus(&service, accepted, client).await;
+                    }
                     Some(Command::Close { id }) => tasks.close(id),
                     Some(Command::Drain) | None => {
                         is_accepting = false;
@@ -149,14 +153,19 @@ impl Tasks {
         self.by_client.insert(id, task);
     }
 
-    async fn refuse(&mut self, service: &Rc<impl Service>, accepted: Accepted) {
+    async fn serve_surplus(
+        &mut self,
+        service: &Rc<impl Service>,
+        accepted: Accepted,
+        client: Client,
+    ) {
         let Some((socket, from)) = accepted.adopt() else { return };
-        while self.refusing.try_join_next().is_some() {}
-        self.refusals.retain(|task| !task.is_finished());
-        let task = self.refusing.spawn_local(Rc::clone(service).refuse(socket, from));
-        self.refusals.push_back(task);
-        if self.refusals.len() > REFUSALS_MAX
-            && let Some(oldest) = self.refusals.pop_front()
+        while self.surplus.try_join_next().is_some() {}
+        self.surplus_order.retain(|task| !task.is_finished());
+        let task = self.surplus.spawn_local(Rc::clone(service).serve_surplus(socket, from, client));
+        self.surplus_order.push_back(task);
+        if self.surplus_order.len() > SURPLUS_MAX
+            && let Some(oldest) = self.surplus_order.pop_front()
         {
             // In a burst of connections, each must run before it is replaced.
             tokio::task::yield_now().await;

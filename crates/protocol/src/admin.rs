@@ -9,6 +9,9 @@ use flotilla_types::{EventClasses, ShardId, Space, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 
+/// An even number of replicas survives no more failures than one less.
+pub const REPLICA_COUNTS: [u32; 4] = [1, 3, 5, 7];
+
 /// The process of a removed node ends with this message.
 pub const REMOVED: &str = "this node was removed from the cluster: delete its data directory";
 
@@ -146,6 +149,27 @@ pub enum AdminAction {
         name: String,
         rights: Rights,
     },
+    /// Give each shard this many replicas. Needs `Feature::ReplicaSetting`.
+    SetReplicas {
+        count: u32,
+        /// The operator accepts that the cluster survives fewer failures.
+        may_lower: bool,
+    },
+}
+
+/// The progress of a change of the number of replicas.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ReplicasTask {
+    pub replicas_wanted: u32,
+    /// What each shard gets for now. It is less if the cluster has too few nodes.
+    pub replicas_possible: u32,
+    /// Groups that do not have their replicas yet, including the control group.
+    pub groups_left: u64,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
+    /// Only for a dry run.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub plan: Option<Vec<PlannedChange>>,
 }
 
 /// How a user proves who it is.

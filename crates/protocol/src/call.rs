@@ -82,6 +82,9 @@ pub enum Topic {
     KeyspaceEvents,
     /// A flush begins, so caching clients must drop all keys.
     Flush,
+    /// The keys with the most load in the shards that the node leads. Needs
+    /// `Feature::HotKeyQuestions`.
+    HotKeys,
 }
 
 /// Has each member of the cluster once.

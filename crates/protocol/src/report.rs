@@ -8,8 +8,8 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use flotilla_types::wire::{DecodeError, decode_with_format, encode_with_format};
 use flotilla_types::{
-    GroupId, IdMap, Instant, LogIndex, Membership, NodeId, ReplicaId, ReplicaKey, Slots, Term,
-    Timestamp,
+    ColdSort, GroupId, IdMap, Instant, LogIndex, Membership, NodeId, ReplicaId, ReplicaKey,
+    ShardId, Slots, Term, Timestamp,
 };
 use std::collections::BTreeMap;
 use std::io;
@@ -26,6 +26,8 @@ const FORMAT_WITH_HOT_KEYS: u8 = 12;
 const FORMAT_WITH_PROBES: u8 = 13;
 /// The same with optional probes, followed by [`Report::usage`].
 const FORMAT_WITH_USAGE: u8 = 14;
+/// The same, followed by [`Probes::loop_delay`]. Needs `Feature::LoopDelays`.
+const FORMAT_WITH_LOOP_DELAY: u8 = 15;
 
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Report {
@@ -64,8 +66,41 @@ pub struct HotKey {
     pub name: Vec<u8>,
     /// Whether `name` is only the beginning of the key.
     pub is_truncated: bool,
-    /// Its share of the slot's load.
+    /// Its share of the slot's load, or in a [`KeyLoad`] of the shard's.
     pub percent: u8,
+}
+
+/// One item in the answer to `Topic::HotKeys`.
+#[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct KeyLoad {
+    pub key: HotKey,
+    pub shard: ShardId,
+    /// In the unit of [`GroupReport::load`].
+    pub load: u64,
+}
+
+impl KeyLoad {
+    /// A leader samples one key for so much load. It is a prime, so that samples do not follow the
+    /// rhythm of a client.
+    pub const PER_SAMPLE: u64 = 31;
+    const LISTED_MAX: usize = 20;
+    const FORMAT: u8 = 1;
+
+    /// The first few, hottest first.
+    pub fn hottest(all: impl Iterator<Item = KeyLoad>) -> Vec<KeyLoad> {
+        let mut all = Vec::from_iter(all);
+        all.cold_sort_by(|a, b| b.load.cmp(&a.load));
+        all.truncate(KeyLoad::LISTED_MAX);
+        all
+    }
+
+    pub fn encode_all(all: &[KeyLoad]) -> Bytes {
+        encode_with_format(KeyLoad::FORMAT, &all)
+    }
+
+    pub fn decode_all(bytes: Bytes) -> Result<Vec<KeyLoad>, DecodeError> {
+        decode_with_format(KeyLoad::FORMAT, "hot keys", bytes)
+    }
 }
 
 /// A replica that may have forgotten votes or entries. It is not a healthy voter.
@@ -272,8 +307,11 @@ impl Report {
     pub fn encode(&self) -> Bytes {
         let clocks = self.groups.iter().map(|(group, one)| (*group, one.slots.clock_ahead_ms));
         let ahead: IdMap<GroupId, u64> = clocks.filter(|(_, ms)| *ms > 0).collect();
+        let parts = (self, &ahead, &self.unsure, &self.hot_keys, self.probes, &self.usage);
+        if let Some(loop_delay) = self.probes.and_then(|probes| probes.loop_delay) {
+            return encode_with_format(FORMAT_WITH_LOOP_DELAY, &(parts, loop_delay));
+        }
         if self.usage != UsageReport::default() {
-            let parts = (self, ahead, &self.unsure, &self.hot_keys, self.probes, &self.usage);
             return encode_with_format(FORMAT_WITH_USAGE, &parts);
         }
         if let Some(probes) = &self.probes {
@@ -295,6 +333,12 @@ impl Report {
 
     pub fn decode(bytes: Bytes) -> Result<Report, DecodeError> {
         let (mut report, ahead): (Report, IdMap<GroupId, u64>) = match bytes.first() {
+            Some(&FORMAT_WITH_LOOP_DELAY) => {
+                let (report, ahead, unsure, hot_keys, probes, usage, delay) =
+                    decode_with_format(FORMAT_WITH_LOOP_DELAY, "report", bytes)?;
+                let probes = Option::map(probes, |own| Probes { loop_delay: Some(delay), ..own });
+                (Report { unsure, hot_keys, probes, usage, ..report }, ahead)
+            }
             Some(&FORMAT_WITH_USAGE) => {
                 let (report, ahead, unsure, hot_keys, probes, usage) =
                     decode_with_format(FORMAT_WITH_USAGE, "report", bytes)?;
@@ -426,5 +470,24 @@ mod tests {
         let expected = Bytes::from([&[12][..], &report_with(7).encode()[1..], lists].concat());
         assert_eq!(report.encode(), expected);
         assert_eq!(Report::decode(expected), Ok(report));
+    }
+
+    #[test]
+    fn loop_delay_follows_the_usage() {
+        let probes = Probes { loop_delay: Some(crate::probes::Micros(5)), ..Probes::default() };
+        let report = Report { probes: Some(probes), ..report_with(7) };
+        let rest = borsh::to_vec(&([0u32; 2], report.probes, &report.usage, 5u32)).unwrap();
+        let expected = Bytes::from([&[15][..], &report_with(7).encode()[1..], &rest].concat());
+        assert_eq!(report.encode(), expected);
+        assert_eq!(Report::decode(expected), Ok(report));
+    }
+
+    #[test]
+    fn loads_of_keys_keep_their_encoding() {
+        let key = HotKey { database: 2, name: b"k".to_vec(), is_truncated: true, percent: 9 };
+        let loads = vec![KeyLoad { key, shard: ShardId(3), load: 4 }];
+        let bytes = b"\x01\x01\0\0\0\x02\x01\0\0\0k\x01\x09\x03\0\0\0\x04\0\0\0\0\0\0\0";
+        assert_eq!(KeyLoad::encode_all(&loads), bytes[..]);
+        assert_eq!(KeyLoad::decode_all(Bytes::from_static(bytes)), Ok(loads));
     }
 }

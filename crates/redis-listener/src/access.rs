@@ -1,7 +1,7 @@
 //! The user of a connection. The password of `AUTH` is a token.
 
-use crate::RedisServer;
 use crate::operator::client_id;
+use crate::{RedisServer, surplus};
 use flotilla_api::Token;
 use flotilla_api::redis::Value;
 use flotilla_commands::{Caller, Credentials};
@@ -10,7 +10,7 @@ use flotilla_listener::access::{Identity, LOCAL_USER, REFUSALS_MAX, USERS_UNKNOW
 use flotilla_listener::audit::AuditLine;
 use flotilla_listener::clients::Client;
 use flotilla_protocol::access::{Rights, TokenHash};
-use flotilla_redis::{DEFAULT_USER, User};
+use flotilla_redis::{DEFAULT_USER, NO_PLACE, User};
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -28,6 +28,8 @@ pub(super) struct Access<'a> {
     /// `identity` as calls carry it, once one has needed it.
     caller: Option<Arc<Caller>>,
     refusals: u32,
+    has_old_token: bool,
+    is_turned_away: bool,
 }
 
 impl<'a> Access<'a> {
@@ -47,6 +49,8 @@ impl<'a> Access<'a> {
             checked: None,
             caller: None,
             refusals: 0,
+            has_old_token: false,
+            is_turned_away: false,
         }
     }
 
@@ -58,7 +62,9 @@ impl<'a> Access<'a> {
         }
         self.checked = Some(now);
         self.caller = None;
-        self.identity = self.identify(self.token.or(self.client_key));
+        let token = self.token.or(self.client_key);
+        self.identity = self.identify(token);
+        self.has_old_token = token.is_some_and(|token| self.server.node.is_old_token(token));
         match name_of(&self.identity) {
             Some(_) => self.client.mark_authenticated(),
             None => self.client.mark_unauthenticated(),
@@ -153,10 +159,35 @@ impl User for Access<'_> {
         }
         self.refresh();
         match self.identity {
-            Identity::Local | Identity::User { .. } => Ok(()),
-            Identity::Unverified => Err(users_unknown()),
-            Identity::Unknown => Err(self.refuse(command, 401, "NOAUTH Authentication required.")),
+            Identity::Local | Identity::User { .. } => {}
+            Identity::Unverified => return Err(users_unknown()),
+            Identity::Unknown => {
+                let mut error = "NOAUTH Authentication required.".to_owned();
+                if self.token.is_some() {
+                    error += " The token of this connection was replaced or revoked.";
+                }
+                return Err(self.refuse(command, 401, &error));
+            }
         }
+        if self.client.is_surplus() {
+            let is_admin = self.rights().is_some_and(|rights| rights.is_admin);
+            if !is_admin || !surplus::allows(command, has_credentials) {
+                self.is_turned_away = true;
+                return Err(Value::Error(NO_PLACE.to_owned()));
+            }
+        }
+        if self.has_old_token {
+            self.server.options.old_tokens.note_use(self.name());
+        }
+        Ok(())
+    }
+
+    fn is_turned_away(&self) -> bool {
+        self.is_turned_away
+    }
+
+    fn has_old_token(&self) -> bool {
+        self.has_old_token
     }
 
     fn check_scripts(&mut self, audited: &str) -> Result<(), Value> {

@@ -11,7 +11,7 @@ use flotilla_listener::ListenerOptions;
 use flotilla_listener::client_socket::ClientSocket;
 use flotilla_listener::clients::Client;
 use flotilla_network::tls::Socket;
-use flotilla_redis::{Connection, Transport, TransportError};
+use flotilla_redis::{Connection, NO_PLACE, Transport, TransportError};
 use futures_util::future::AbortHandle;
 use std::io;
 use std::os::fd::AsRawFd;
@@ -72,7 +72,7 @@ pub(super) async fn serve(
 /// Answers a connection over the limit.
 pub(super) async fn refuse(options: &ListenerOptions, socket: TcpStream) -> io::Result<()> {
     let socket = tokio::time::timeout(CLOSE_TIME_MAX, accept(options, socket)).await??;
-    close(socket, b"-ERR max number of clients reached\r\n").await
+    close(socket, format!("-{NO_PLACE}\r\n").as_bytes()).await
 }
 
 /// `None` if the client lacks the required TLS. It has then received an error.

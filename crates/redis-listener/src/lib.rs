@@ -7,6 +7,7 @@
 //! | `connection`, `transport`, `input` | the socket, and its flow control |
 //! | `activity` | finds stalled connections |
 //! | `backlog` | commands that wait until the client reads earlier replies |
+//! | `surplus` | connections over the limit, for administrators |
 //! | `access` | the user of a connection |
 //! | `info`, `role` | `CLUSTER`; whether a client sees a master |
 //! | `operator` | `CLIENT LIST`, `MONITOR`, `SLOWLOG`, `INFO`, `CONFIG` |
@@ -22,6 +23,7 @@ mod input;
 mod operator;
 mod role;
 pub mod sentinel;
+mod surplus;
 mod transport;
 
 use activity::{Activity, Registration, SWEEP_INTERVAL};
@@ -190,9 +192,10 @@ impl Service for RedisServer {
             Abortable::new(connection::serve(&self, socket, &client, activity, task), killed).await;
     }
 
-    async fn refuse(self: Rc<Self>, socket: TcpStream, _from: IpAddr) {
+    async fn serve_surplus(self: Rc<Self>, socket: TcpStream, from: IpAddr, client: Client) {
         self.metrics.refused.increment();
-        let _ = connection::refuse(&self.options, socket).await;
+        let serve = async |socket| Rc::clone(&self).serve(socket, from, client).await;
+        surplus::serve(&self.options, socket, serve).await;
     }
 
     fn sweep_interval(&self) -> Duration {

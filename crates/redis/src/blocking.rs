@@ -62,6 +62,7 @@ async fn wait(
         let failure = Failure::not_applied(FailureReason::Overloaded, detail);
         return Ok(Some(service.failure_reply(failure)));
     };
+    let name = invocation.command.name;
     let is_pop = command.awaited.is_element();
     // Invalidations leave while it waits, so each try tracks the keys again.
     let tracked = session.tracking.is_on().then(|| invocation.clone());
@@ -70,6 +71,11 @@ async fn wait(
     let mut counted = None;
     let presence = Rc::clone(&session.presence);
     loop {
+        if session.user.rights().is_none()
+            && let Err(error) = session.user.check_login(name)
+        {
+            return Ok(Some(error));
+        }
         if let Some(Invocation { command, words }) = &tracked {
             session.tracking.begin_command(command, words, &mut *session.user);
         }

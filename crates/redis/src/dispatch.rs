@@ -36,6 +36,7 @@ impl Session<'_> {
                 }
                 Err(error) => {
                     self.tools.note_rejection(&words);
+                    self.has_ended |= self.user.is_turned_away();
                     (words.swap_remove(0), error)
                 }
             },
@@ -254,7 +255,7 @@ impl Session<'_> {
                 if shows_id_or_user && reply.is_ok() {
                     self.offer_as_redirect_target();
                 }
-                self.has_ended |= self.user.has_failed_too_often();
+                self.has_ended |= self.user.has_failed_too_often() || self.user.is_turned_away();
                 return reply;
             }
             Parsed::Exec | Parsed::NeedsExecutor | Parsed::Block(_) | Parsed::PubSub(_) => {

@@ -18,6 +18,9 @@ use std::time::Duration;
 /// Clients send this name if they have none.
 pub const DEFAULT_USER: &str = "default";
 
+/// The error for a connection over the limit. The connection ends with it.
+pub const NO_PLACE: &str = "ERR max number of clients reached";
+
 /// The node, on the thread of a connection.
 pub trait Node: Gateway {
     /// The local rows that are in memory.
@@ -96,6 +99,16 @@ pub trait User {
     fn check_scripts(&mut self, command: &str) -> Result<(), Value>;
     /// `status` is the one that the HTTP API would log.
     fn audit(&self, command: &str, status: u16);
+
+    /// Whether the client has got [`NO_PLACE`].
+    fn is_turned_away(&self) -> bool {
+        false
+    }
+
+    /// Whether the token of the connection was replaced, and will soon stop working.
+    fn has_old_token(&self) -> bool {
+        false
+    }
 
     fn name(&self) -> &str {
         self.known_name().unwrap_or(DEFAULT_USER)
@@ -189,5 +202,6 @@ pub struct Status {
     /// Channels, patterns and shard channels.
     pub subscriptions: [usize; 3],
     pub is_blocked: bool,
+    pub has_old_token: bool,
     pub tracking: Option<TrackingStatus>,
 }

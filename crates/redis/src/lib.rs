@@ -60,7 +60,9 @@ mod tracking;
 pub use blocked::{Blocked, Interruption};
 pub use connection::Connection;
 pub use event_setting::encode_event_setting;
-pub use host::{DEFAULT_USER, Node, Status, Tools, Transport, TransportError, Turn, User};
+pub use host::{
+    DEFAULT_USER, NO_PLACE, Node, Status, Tools, Transport, TransportError, Turn, User,
+};
 pub use replies::Replies;
 pub use script_cache::ScriptCache;
 pub use service::{Service, Settings, Shared};

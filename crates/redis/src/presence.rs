@@ -76,11 +76,17 @@ impl PresenceWatch {
         mut commands: Pin<&mut impl Future<Output = T>>,
         transport: &mut dyn Transport,
     ) -> impl Future<Output = T> {
+        let mut was_watching = false;
         poll_fn(move |cx| {
             let recipient = Recipient::Client(Arc::clone(&self.presence));
             let result = on_behalf_of(&*self.node, Some(recipient), || commands.as_mut().poll(cx));
-            if result.is_pending() {
+            if result.is_ready() || self.is_closed() {
+                return result;
+            }
+            if !std::mem::replace(&mut was_watching, true) {
                 self.check(transport, cx);
+            } else if transport.poll_closed(cx).is_ready() {
+                self.presence.note_closed(self.node.now());
             }
             result
         })
@@ -98,10 +104,11 @@ impl PresenceWatch {
         poll_fn(|cx| Poll::Ready(self.check(transport, cx))).await
     }
 
-    /// Returns whether the client has closed its side. If not, `cx` is woken when it does.
+    /// Returns whether the client has closed its side. If not, `cx` is woken when it does. The
+    /// time of the close is unknown, so it does not show that the client has given up.
     pub(crate) fn check(&self, transport: &mut dyn Transport, cx: &mut Context<'_>) -> bool {
         if !self.is_closed() && transport.poll_closed(cx).is_ready() {
-            self.presence.note_closed(self.node.now());
+            self.presence.advance_to(ClientState::Closed);
         }
         self.is_closed()
     }

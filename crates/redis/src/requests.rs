@@ -13,8 +13,10 @@ use std::time::Duration;
 
 /// How long a command waits for memory.
 pub(crate) const MEMORY_WAIT_MAX: Duration = Duration::from_secs(5);
-/// While memory for replies is short, commands with larger ones are refused.
-pub(crate) const CROWDED_REPLY_BYTES_MAX: usize = 16 << 10;
+/// A reply of this size is never refused for the unread replies of others.
+const CROWDED_REPLY_BYTES_MAX: usize = 16 << 10;
+/// While memory for replies is short, one reply may take this part of what is left.
+const CROWDED_REPLY_DIVISOR: usize = 8;
 
 enum Submission {
     Sent(Result<PendingResult<TransactionResult>, Failure>),
@@ -73,14 +75,23 @@ impl Service {
                 Submission::Sent(result) => result?.await?,
                 Submission::Held(typed) => Box::pin(self.send_if_small(*typed)).await?,
             };
-            if is_read
-                && self.unread().is_crowded()
-                && result_bytes(&result.results) > CROWDED_REPLY_BYTES_MAX
-            {
+            if is_read && !self.has_room_for_reply(|| result_bytes(&result.results)) {
                 return Err(Failure::too_many_unread());
             }
             Ok(result)
         }
+    }
+
+    /// A reply of any size fits while half of the pool is free. So the memory has room for that
+    /// half and the largest reply. If one slow client holds such a reply, smaller ones get the rest.
+    pub(crate) fn has_room_for_reply(&self, bytes: impl FnOnce() -> usize) -> bool {
+        let unread = self.unread();
+        if !unread.is_crowded() {
+            return true;
+        }
+        let largest = self.settings().returned_bytes_max.max(self.settings().value_bytes_max);
+        let left = (unread.bytes_max() / 2 + largest).saturating_sub(unread.used());
+        bytes() <= CROWDED_REPLY_BYTES_MAX.max(left / CROWDED_REPLY_DIVISOR)
     }
 
     pub(crate) fn submit<T>(&self, typed: TypedRequest<T>) -> Result<PendingResult<T>, Failure> {
@@ -122,7 +133,10 @@ impl Service {
             _ => 0,
         };
         let bytes: usize = results.iter().map(length).sum();
-        if bytes > CROWDED_REPLY_BYTES_MAX {
+        // Other transactions get their values meanwhile, so this one must leave them room.
+        if bytes > CROWDED_REPLY_BYTES_MAX
+            && !self.has_room_for_reply(|| CROWDED_REPLY_DIVISOR * bytes)
+        {
             return Err(Failure::too_many_unread());
         }
         self.submit(typed)?.await

@@ -1,5 +1,6 @@
 //! What the connections of one thread count.
 
+use crate::NO_PLACE;
 use crate::dispatch::EXEC_ABORT;
 use flotilla_api::redis::OUTCOME_UNKNOWN;
 use flotilla_types::{Counter, Histogram};
@@ -38,6 +39,8 @@ impl Stats {
                 self.failures.increment();
                 self.failures_by_kind[kind].increment();
             }
+            // The listener counts a refused connection.
+            None if reply == NO_PLACE => {}
             None => self.other_errors.increment(),
         }
     }

@@ -340,7 +340,11 @@ impl Driver {
         }
         self.readers.run_scans(scans);
         for job in questions {
-            self.runtime.inbox.push(self.shared.answerers.answer(job, &self.published));
+            self.runtime.inbox.push(self.shared.answerers.answer(
+                job,
+                &self.shared.node,
+                &self.published,
+            ));
         }
         self.runtime.links.flush();
         for outbox in &mut self.outboxes {

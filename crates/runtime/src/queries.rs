@@ -51,6 +51,11 @@ impl NodeHandle {
         self.copy().user_of(token, &self.shared().node, self.clock().instant())
     }
 
+    /// Whether a rotation has replaced the token. It may still work.
+    pub fn is_old_token(&self, token: TokenHash) -> bool {
+        self.copy().old_tokens.contains(&token.0)
+    }
+
     /// Whether unknown credentials may be valid.
     pub fn may_lack_users(&self) -> bool {
         self.with_node(|node| node.view().may_lack_users())

@@ -1,10 +1,11 @@
 //! Answers the questions that a client sends to all nodes, such as `CLIENT LIST`.
 
 use crate::handle::NodeHandle;
-use crate::shared_node::NodeCopy;
+use crate::shared_node::{NodeCopy, SharedNode};
 use bytes::Bytes;
 use flotilla_node::{Event, QuestionJob};
 use flotilla_protocol::call::Topic;
+use flotilla_protocol::report::KeyLoad;
 use flotilla_redis::encode_event_setting;
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
@@ -16,11 +17,12 @@ pub(super) struct Answerers(Mutex<BTreeMap<Topic, Answerer>>);
 
 impl Answerers {
     /// The answer is empty if no listener serves the topic.
-    pub(super) fn answer(&self, job: QuestionJob, node: &NodeCopy) -> Event {
+    pub(super) fn answer(&self, job: QuestionJob, node: &SharedNode, copy: &NodeCopy) -> Event {
         let QuestionJob { from, number, question } = job;
         let body = match question.topic {
             // Nodes without a Redis listener run calls too.
-            Topic::KeyspaceEvents => Some(encode_event_setting(node.keyspace_events)),
+            Topic::KeyspaceEvents => Some(encode_event_setting(copy.keyspace_events)),
+            Topic::HotKeys => Some(KeyLoad::encode_all(&node.lock().hottest_keys())),
             topic => self.lock().get(&topic).map(|answer| answer(question.body)),
         };
         Event::Answered { to: from, number, body: body.unwrap_or_default() }

@@ -9,7 +9,7 @@ use flotilla_protocol::access::{Rights, TokenHash};
 use flotilla_protocol::databases::Limit;
 use flotilla_protocol::keyspace::SlotMap;
 use flotilla_types::{EventClasses, Instant, Space, Timestamp};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -36,6 +36,8 @@ pub(super) struct NodeCopy {
     /// The databases with a limit.
     pub(super) limits: BTreeMap<Space, Limit>,
     pub(super) slots: Arc<SlotMap>,
+    /// The hashes of the tokens that a rotation has replaced.
+    pub(super) old_tokens: BTreeSet<[u8; 32]>,
     /// By the hash of the token. Only valid tokens are added, which limits the size.
     users: BTreeMap<[u8; 32], KnownUser>,
 }
@@ -86,7 +88,9 @@ impl NodeCopy {
         let slots = Arc::clone(node.slots());
         let ControlState { epoch, format_level, keyspace_events, .. } = *node.control();
         let limits = node.control().databases.limits.clone();
+        let replaced = node.control().users.values().flat_map(|user| &user.previous_tokens);
         NodeCopy {
+            old_tokens: replaced.map(|(hash, _)| hash.0).collect(),
             version,
             epoch,
             limits,

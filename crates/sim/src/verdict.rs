@@ -54,6 +54,11 @@ impl World {
         if self.scenario.family.has_calls() {
             self.calls = Some(calls::Calls::of(self.scenario.family).into());
         }
+        if self.scenario.family == Family::Calls
+            && Feature::Departures.is_allowed_at(self.scenario.formats.max)
+        {
+            self.schedule(Duration::from_secs(1), SimEvent::Orders);
+        }
         if self.scenario.family.reshards() {
             self.schedule(Duration::from_secs(1), SimEvent::Reshard);
         }

@@ -86,6 +86,7 @@ pub enum SimEvent {
     Serve(HostNumber),
     /// The applications that use Sentinels may continue.
     Applications,
+    Orders,
     /// A reply reaches the sender of the request.
     Replied(u64, Box<Reply>),
     /// A client stops waiting for a reply.
@@ -373,6 +374,7 @@ impl World {
             SimEvent::SendRequest(client) => self.send_request(client),
             SimEvent::Poll(task) => self.poll_task(task),
             SimEvent::Serve(host) => self.serve(host),
+            SimEvent::Orders => self.run_orders(),
             SimEvent::Applications => self.run_applications(),
             SimEvent::SendOrder => self.send_next_order(),
             SimEvent::Replied(reply_id, reply) => self.replied(reply_id, &reply),

@@ -80,8 +80,10 @@ pub enum Feature {
     Departures,
     /// The number of replicas can change.
     ReplicaSetting,
-    /// Reports count the uses of replaced tokens, and name hot keys by their commands.
-    UsageReports,
+    /// Reports say how late the loop of their node runs.
+    LoopDelays,
+    /// Nodes name their hottest keys on request.
+    HotKeyQuestions,
 }
 
 impl Feature {
@@ -125,7 +127,10 @@ impl Feature {
             | Feature::NamedArchives
             | Feature::DatabaseSettings
             | Feature::SnapshotWindows => 4,
-            Feature::Departures | Feature::ReplicaSetting | Feature::UsageReports => 5,
+            Feature::Departures
+            | Feature::ReplicaSetting
+            | Feature::LoopDelays
+            | Feature::HotKeyQuestions => 5,
         }
     }
 

@@ -68,7 +68,9 @@ fn encoding(key: &Key, row: &Row) -> Result<Value, Stop> {
 }
 
 fn not_tracked(_: &Key, _: &Row) -> Result<Value, Stop> {
-    Err(Stop::error("idle time and access frequency are not tracked"))
+    Err(Stop::error(
+        "idle time and access frequency are not tracked: see `flotilla cluster hot-keys`",
+    ))
 }
 
 fn usage(cx: &mut Context, arguments: &Arguments) -> Result<Value, Stop> {

@@ -28,7 +28,6 @@ use crate::command::ControlCommand;
 use crate::group::GroupRecord;
 use crate::observed::{NodeHealth, Observed};
 use crate::placement::{LeaderCache, ReplicaCache};
-use crate::reconcile::is_settled;
 use crate::state::{ControlState, Removal};
 use flotilla_protocol::report::GroupReport;
 use flotilla_types::{GroupId, IdMap, IdSet, Membership, NodeId, ReplicaId, ReplicaKey};
@@ -182,7 +181,7 @@ impl<'a> Planner<'a> {
             Planner { state, observed, limits, settled: IdSet::new(), motions: Motions::default() };
         for (group, record) in &state.groups {
             let Some(report) = observed.groups.get(group) else { continue };
-            if record.going().next().is_none() && is_settled(record, &report.membership) {
+            if record.is_reached_by(&report.membership) {
                 planner.settled.insert(*group);
             } else if observed.is_up(report.leader)
                 && !planner.is_damaged(*group, report)

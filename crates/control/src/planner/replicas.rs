@@ -7,7 +7,7 @@ use crate::layout::Rule;
 use crate::placement::{NodeWeight, ReplicaCache, assign};
 use crate::resharding::Resharding;
 use crate::state::{NodeState, Rebalancing};
-use flotilla_types::{ColdSort, GroupId, IdMap, IdSet, NodeId};
+use flotilla_types::{ColdSort, GroupId, IdMap, IdSet, Member, NodeId, ReplicaKey};
 
 /// The next members of a group.
 struct Candidate {
@@ -199,10 +199,10 @@ impl Planner<'_> {
         record.desired().any(|m| removed(m.node) || self.is_abandoned(m.node))
     }
 
-    /// Whether replicas are missing or must leave their node. Other changes only improve the
-    /// balance.
+    /// Whether the number of replicas is wrong, or some must leave their node. Other changes only
+    /// improve the balance.
     fn is_urgent(&self, record: &GroupRecord, replicas: usize) -> bool {
-        record.desired().count() < replicas || record.desired().any(|m| !self.is_active(m.node))
+        record.desired().count() != replicas || record.desired().any(|m| !self.is_active(m.node))
     }
 
     fn may_start(
@@ -221,16 +221,29 @@ impl Planner<'_> {
         let members_up = record
             .desired()
             .all(|m| self.observed.is_up(m.node) || !self.is_active(m.node) && !stays(m.node));
+        // Spare copies stay while a remaining one may need them for its repair.
+        let is_intact = |m: &Member| {
+            !self.observed.unsure.contains(&(group, m.node))
+                && !self.observed.damaged.contains(&ReplicaKey { group, replica: m.replica })
+        };
+        let drops_spares = record.voters.len() > self.state.replicas_desired as usize
+            && voters.len() < record.voters.len();
         joining_up
             && members_up
+            && (!drops_spares || record.voters.iter().filter(|m| stays(m.node)).all(is_intact))
             && (!self.weakens(group, record, voters.len()) || self.may_weaken(record))
     }
 
     /// Whether the group would survive fewer failures than now, or would commit writes on one node
     /// instead of two.
     pub(super) fn weakens(&self, group: GroupId, record: &GroupRecord, voters_next: usize) -> bool {
-        // The control group gives up its spare voters if they would make one zone a majority.
-        if group == GroupId::CONTROL && voters_next >= self.control_voters_min() {
+        // Voters beyond the operator's number are spare. The control group gives them up if they
+        // would make one zone a majority.
+        let desired = match group {
+            GroupId::CONTROL => self.control_voters_min(),
+            _ => self.state.replicas_desired as usize,
+        };
+        if voters_next >= desired {
             return false;
         }
         let quorum = record.voters.len() / 2 + 1;

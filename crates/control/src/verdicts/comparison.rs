@@ -17,6 +17,10 @@ const BUSY_CPU_MIN: Micros = Micros(50_000);
 /// A busy node uses at least this many tenths of the median CPU time. The margin is small, because
 /// under equal quotas the followers of a hot leader use nearly as much as that leader can.
 const BUSY_CPU_TENTHS: u32 = 11;
+/// A node that uses less in a second has no thread with a lasting queue.
+const FULL_THREAD_CPU_MIN: Micros = Micros(250_000);
+/// An echo can wait when it is sent and when it returns, and a tick sees only a part of a wait.
+const LOOP_DELAYS_PER_ROUND_TRIP: u32 = 3;
 const BUSY_DISK_BYTES_MIN: u64 = 1 << 20;
 
 /// For a node that is slower than these, they are also the medians of the others.
@@ -71,9 +75,16 @@ impl Medians {
     /// A hot node gets more done than the others, and a starved one less.
     pub(super) fn is_busy(&self, symptom: Symptom, node: &Probes) -> bool {
         let own = node.machine;
+        let works_more =
+            own.cpu >= BUSY_CPU_MIN && own.cpu.0 / BUSY_CPU_TENTHS >= self.machine.cpu.0 / 10;
         match symptom {
-            Symptom::SlowProcessor | Symptom::UnsteadyLinks => {
-                own.cpu >= BUSY_CPU_MIN && own.cpu.0 / BUSY_CPU_TENTHS >= self.machine.cpu.0 / 10
+            Symptom::SlowProcessor => works_more,
+            Symptom::UnsteadyLinks => {
+                // Work delays an echo only if the process waits for a core, or a thread is full.
+                let explains =
+                    |delay: Micros| delay.0 >= node.round_trip.0 / LOOP_DELAYS_PER_ROUND_TRIP;
+                works_more
+                    && (node.loop_delay.is_none_or(explains) || own.cpu >= FULL_THREAD_CPU_MIN)
             }
             Symptom::SlowSyncs | Symptom::SlowReads | Symptom::Stalls => {
                 own.disk_bytes >= BUSY_DISK_BYTES_MIN

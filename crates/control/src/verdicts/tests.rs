@@ -255,6 +255,20 @@ fn round_trips_of_seconds_are_a_fault_of_the_links_or_of_the_processor() {
 }
 
 #[test]
+fn load_excuses_slow_links_only_if_it_can_explain_them() {
+    for (cpu, delay, judged) in
+        [(100, Some(5), 1), (100, Some(60), 0), (900, Some(5), 0), (100, None, 0)]
+    {
+        let mut court = Court::of(3);
+        let preferred = court.probes(1);
+        preferred.round_trip = ms(130);
+        preferred.machine.cpu = ms(cpu);
+        preferred.loop_delay = delay.map(ms);
+        assert_eq!(court.wait(10).len(), judged, "{cpu} ms of CPU time, ticks {delay:?} ms late");
+    }
+}
+
+#[test]
 fn worse_of_two_sick_nodes_has_the_verdict_until_all_are_slow() {
     let mut court = Court::of(3);
     for (syncs, judged) in [

@@ -5,8 +5,9 @@ use super::gathering::Gathering;
 use super::{PendingCall, Scheduler};
 use crate::pools::CallPools;
 use crate::stats;
-use flotilla_commands::{CallReply, CallRequest};
+use flotilla_commands::{CallReply, CallRequest, Invocation};
 use flotilla_protocol::call::CallJob;
+use flotilla_protocol::report::KeyLoad;
 use flotilla_protocol::request::{Failure, FailureReason};
 use flotilla_types::{Key, Permit, SMALL_BYTES_MAX};
 
@@ -15,13 +16,15 @@ const CALLS_MAX: usize = 10_000;
 /// The calls without an answer.
 pub(super) struct Arrivals {
     calls: usize,
+    /// The commands since the last sample.
+    unsampled: u64,
     pools: CallPools,
     pub(super) gathering: Gathering,
 }
 
 impl Arrivals {
     pub(super) fn new(pools: CallPools) -> Arrivals {
-        Arrivals { calls: 0, pools, gathering: Gathering::default() }
+        Arrivals { calls: 0, unsampled: 0, pools, gathering: Gathering::default() }
     }
 
     pub(super) fn calls(&self) -> usize {
@@ -46,6 +49,7 @@ impl Scheduler {
         if request.has_script() {
             stats::add(&self.stats.scripts, 1);
         }
+        self.sample_commands(&request);
         let seed = self.rng.next_u64();
         let mut call =
             PendingCall::new(&job, request, seed, admission, self.gains.permit(), self.host.now());
@@ -53,6 +57,18 @@ impl Scheduler {
         self.arrivals.calls += 1;
 
         self.queue_or_gather(call);
+    }
+
+    fn sample_commands(&mut self, request: &CallRequest) {
+        for Invocation { command, words } in &request.commands {
+            self.arrivals.unsampled = (self.arrivals.unsampled + 1) % KeyLoad::PER_SAMPLE;
+            if self.arrivals.unsampled == 0
+                && let Some(name) = command.keys(words).next()
+                && let Ok(key) = Key::in_space(request.space, name.clone())
+            {
+                self.host.note_sample(key);
+            }
+        }
     }
 
     fn accept(&self, job: &CallJob) -> Result<(CallRequest, Permit, Option<Permit>), Failure> {

@@ -7,10 +7,10 @@ use clap::{Args, Subcommand};
 use flotilla_api::http::parse_database;
 use flotilla_client::{Method, Request};
 use flotilla_console::output::{print_json, print_line, print_text, warn};
+use flotilla_console::question::{can_ask, confirm};
 use flotilla_protocol::databases::{DatabaseStatus, Limit};
 use flotilla_types::{ByteSize, Space};
 use indicatif::HumanBytes;
-use std::io::{IsTerminal, stderr, stdin};
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -120,7 +120,7 @@ impl SetArgs {
         if self.cache && db == 0 {
             warn("clients use database 0 by default: keep jobs, sessions and locks out of a cache");
         }
-        if self.cache && !self.yes && stdin().is_terminal() && stderr().is_terminal() {
+        if self.cache && !self.yes && can_ask() {
             self.yes = self.confirm().await?;
         }
         if limit.is_some()
@@ -157,12 +157,7 @@ impl SetArgs {
         else {
             return Ok(false);
         };
-        warn(format!(
-            "database {db} has {keys} keys, and a cache may evict any: type yes to continue"
-        ));
-        let mut answer = String::new();
-        stdin().read_line(&mut answer).context("cannot read the answer")?;
-        anyhow::ensure!(["y", "yes"].contains(&answer.trim()), "nothing was changed");
+        confirm(&format!("database {db} has {keys} keys, and a cache may evict any"))?;
         Ok(true)
     }
 }

@@ -10,9 +10,11 @@ use flotilla_api::printable;
 use flotilla_client::{Method, Request, key_files};
 use flotilla_console::output::warn;
 use flotilla_types::Space;
+use indicatif::HumanDuration;
 use serde_json::{Value, json};
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::time::{Duration, UNIX_EPOCH};
 
 #[derive(Args, Debug)]
 pub(crate) struct UserArgs {
@@ -221,7 +223,12 @@ fn list(users: &Vec<Value>) -> Result<(), CommandError> {
             [only] => format!("; only in database {only}"),
             all => format!("; only in databases {}", all.join(", ")),
         };
-        print_line(&format!("{name}{login}: {rights}{scope}"))?;
+        let old_token = user["old_token_ends_ms"].as_u64().map_or_else(String::new, |end| {
+            let left =
+                Duration::from_millis(end).saturating_sub(UNIX_EPOCH.elapsed().unwrap_or_default());
+            format!("; its old token ends in {}", HumanDuration(left))
+        });
+        print_line(&format!("{name}{login}: {rights}{scope}{old_token}"))?;
     }
     Ok(())
 }

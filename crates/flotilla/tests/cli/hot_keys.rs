@@ -1,7 +1,9 @@
-//! The status names the hottest keys of a hot slot.
+//! The status names the hottest keys of a hot slot, and `cluster hot-keys` lists them on request.
 
 use super::{TestCluster, WAIT_MAX, block_on};
+use crate::redis::Redis;
 use flotilla_client::Client;
+use flotilla_protocol::status::HotKeyList;
 use std::io::{BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::sync::{Arc, Weak};
@@ -68,4 +70,23 @@ fn hot_slot_names_its_keys_only_to_administrators() {
             });
         }
     });
+}
+
+#[test]
+fn commands_count_as_load_although_they_share_commits() {
+    let cluster = TestCluster::start_with(1, &["--shards", "1"]);
+    let mut redis = Redis::at(cluster.redis_address());
+    cluster.wait_for("the keys in the order of their commands", || {
+        for (line, count) in [("LPUSH queue job", 600), ("INCR total", 200)] {
+            redis.commit(vec![line.to_owned(); count]);
+        }
+        for _ in 0..50 {
+            redis.run("HGET prices tea");
+        }
+        let list: HotKeyList =
+            serde_json::from_str(&cluster.command(&["hot-keys", "--json"])).expect("a list");
+        let names = list.keys.iter().map(|listed| listed.key.name());
+        names.eq(["queue", "total", "prices"].map(str::as_bytes)).then_some(())
+    });
+    assert!(cluster.command(&["hot-keys"]).contains(" queue\n"));
 }

@@ -1,5 +1,6 @@
 //! Users, their tokens, and nodes that require them.
 
+use super::TestCluster;
 use super::{WAIT_MAX, binary, block_on, wait_for};
 use flotilla_client::{Client, Method, Request};
 use flotilla_local_cluster::{NodeProcess, NodeSpec, free_addresses, wait_ready};
@@ -150,4 +151,26 @@ fn restarted_node_does_not_call_a_token_invalid_before_it_has_caught_up() {
     });
     (0..2).for_each(|node| cluster.restart(node));
     wait_for("success", || ask().filter(|response| response.status == 200));
+}
+
+#[test]
+fn old_token_shows_its_end_and_its_clients() {
+    let cluster = TestCluster::small();
+    let (_, old, _) = cluster.run(&["user", "create", "shop", "--read="]);
+    let mut pool = crate::redis::Redis::at(cluster.redis_address());
+    pool.run(&format!("AUTH {}", old.trim()));
+    assert_eq!(cluster.run(&["user", "rotate", "shop"]).0, 0);
+    assert!(cluster.succeed(&["user", "list"]).contains("its old token ends in "));
+    let is_reported = || cluster.run(&["doctor"]).1.contains("an old token of shop was used");
+    assert!(!is_reported());
+    assert!(format!("{:?}", pool.run("CLIENT INFO")).contains(" old-token=1"));
+    assert!(is_reported());
+    cluster.run(&["get", "k", "--token", old.trim()]);
+    let metrics = super::block_on(cluster.nodes.client().get("/metrics")).expect("metrics");
+    assert!(
+        String::from_utf8_lossy(&metrics).contains("old_token_requests_total{user=\"shop\"} 2\n")
+    );
+    assert_eq!(cluster.run(&["user", "rotate", "shop", "--now"]).0, 0);
+    assert!(!cluster.succeed(&["user", "list"]).contains("old token"));
+    assert!(format!("{:?}", pool.try_run("GET k")).contains("was replaced or revoked"));
 }

@@ -100,6 +100,17 @@ fn three_nodes_of_level_4_open_whole() {
 }
 
 #[test]
+#[ignore = "long"]
+fn three_nodes_of_level_5_open_whole() {
+    let mut cluster = TestCluster::unpack("level-5", "three-killed");
+    cluster.start_all(current_binary());
+    let (_, status) = cluster.try_command(current_binary(), "cluster status --json");
+    assert!(status.contains("\"replicas_wanted\":5"), "{status}");
+    cluster.kill_all();
+    assert_opens_whole(&mut cluster);
+}
+
+#[test]
 fn log_of_01_rebuilds_a_missing_store() {
     let mut cluster = TestCluster::unpack(RELEASE_01, "one-killed");
     std::fs::remove_dir_all(cluster.path("n1/store")).expect("a store");

@@ -91,6 +91,8 @@ fn databases_are_counted_limited_and_confined_only_after_the_upgrade() {
         "user update u --read=",
         "cluster avoid-slow-nodes off",
         "cluster prefer-leaders n1",
+        "cluster set-replicas 5",
+        "cluster hot-keys",
     ];
     for line in lines {
         let (code, output) = cluster.try_command(current_binary(), line);

@@ -1,4 +1,4 @@
-//! Pops over real sockets while nodes are frozen. Each sleep is the length of a freeze.
+//! Requests over real sockets while nodes are frozen. Each sleep is the length of a freeze.
 
 use super::members::wait_healthy;
 use super::{spec, start_ready, wait_for};
@@ -27,7 +27,7 @@ fn first_line(socket: TcpStream) -> String {
 }
 
 #[test]
-fn pops_of_clients_that_came_and_left_during_a_freeze_take_nothing() {
+fn requests_of_clients_that_came_and_left_during_a_freeze_change_nothing() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let node = redis_spec("n1", dir.path(), None);
     let process = start_ready(&node);
@@ -36,15 +36,28 @@ fn pops_of_clients_that_came_and_left_during_a_freeze_take_nothing() {
     sleep(Duration::from_secs(2));
     let script = "EVAL return(redis.call([[LPOP]],[[q]]))";
     let pops = ["BRPOP q 1", "LPOP q", &format!("{script} 1 q"), &format!("{script} 0")];
-    let sockets = pops.map(|pop| {
-        let socket = send(&node, pop);
+    let long_pipeline = "SET k v\r\n".repeat(3_000);
+    let writes = ["SET k v", "MSETNX k v", "HSET k f v", "FLUSHALL", &long_pipeline];
+    let mut sockets = Vec::from_iter(pops.iter().chain(&writes).map(|line| send(&node, line)));
+    // The second request is not plain, so hyper serves it.
+    for path in ["/v1/kv/k", "/v1/kv/k?ttl=1h"] {
+        let mut socket = TcpStream::connect(node.http).expect("it listens");
+        socket.set_read_timeout(Some(WAIT_MAX)).expect("a socket");
+        write!(socket, "PUT {path} HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1\r\n\r\nv")
+            .expect("sent");
+        sockets.push(socket);
+    }
+    for socket in &sockets {
         socket.shutdown(std::net::Shutdown::Write).expect("a socket");
-        socket
-    });
+    }
+    let open = send(&node, "SET open v");
     process.signal(libc::SIGCONT);
     for socket in sockets {
-        std::io::read_to_string(socket).expect("the node closes it");
+        let reply = std::io::read_to_string(socket).expect("the node closes it");
+        assert!(!reply.starts_with("HTTP") || reply.contains("not-applied"), "{reply}");
     }
+    assert_eq!(first_line(open), "+OK");
+    assert_eq!(first_line(send(&node, "EXISTS k")), ":0");
     assert_eq!(first_line(send(&node, "LLEN q")), ":4");
 }
 

@@ -6,7 +6,9 @@ use crate::response::Response;
 use flotilla_api::http::{MOVE_RATE_MIN, decode_segment, parse_move_rate};
 use flotilla_api::{ErrorCode, Problem};
 use flotilla_gateway::requests;
-use flotilla_protocol::admin::{AdminAction, AdminReply, AdminRequest, AdminStatus, RemovalMode};
+use flotilla_protocol::admin::{
+    AdminAction, AdminReply, AdminRequest, AdminStatus, REPLICA_COUNTS, RemovalMode,
+};
 use flotilla_types::{ByteSize, Feature, Timestamp};
 use hyper::StatusCode;
 use std::str::FromStr;
@@ -94,6 +96,18 @@ pub(super) async fn prefer_leaders(request: &HttpRequest<'_>) -> Result<Response
     }
     request.require_feature(Feature::LeaderPreference, "this setting")?;
     run(request, AdminAction::PreferLeaders { names }).await
+}
+
+/// `POST /v1/cluster/set-replicas`
+pub(super) async fn set_replicas(request: &HttpRequest<'_>) -> Result<Response, Problem> {
+    let count = parse_number("count", required(request, "count")?)?;
+    if !REPLICA_COUNTS.contains(&count) {
+        let detail = format!("invalid count {count}: expected 1, 3, 5 or 7");
+        return Err(Problem::new(ErrorCode::BadParameter, detail));
+    }
+    request.require_feature(Feature::ReplicaSetting, "this setting")?;
+    let may_lower = is_set(request, "force")? || is_set(request, "dry_run")?;
+    run(request, AdminAction::SetReplicas { count, may_lower }).await
 }
 
 /// `?bytes_per_second=`

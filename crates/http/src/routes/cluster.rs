@@ -1,13 +1,16 @@
-//! `GET /v1/cluster` and `GET /v1/locate/{key}`.
+//! `GET /v1/cluster`, `GET /v1/cluster/hot-keys` and `GET /v1/locate/{key}`.
 
 use crate::api_01;
 use crate::request::HttpRequest;
-use crate::response::Response;
+use crate::response::{Response, problem_of};
 use bytes::Bytes;
 use flotilla_api::http::{Consistency, decode_key};
 use flotilla_api::{ErrorCode, Problem};
 use flotilla_gateway::requests;
-use flotilla_protocol::status::without_hot_keys;
+use flotilla_protocol::call::{Question, Topic};
+use flotilla_protocol::report::KeyLoad;
+use flotilla_protocol::status::{HotKeyList, HotKeyStatus, ListedHotKey, without_hot_keys};
+use flotilla_types::Feature;
 use hyper::StatusCode;
 use std::time::Duration;
 
@@ -33,6 +36,26 @@ pub(super) async fn status(request: &HttpRequest<'_>) -> Result<Response, Proble
     let timeout = request.time_left()?.min(STATUS_TIME_MAX);
     let status = request.server.request(requests::cluster_status(), timeout).await;
     respond(status.unwrap_or_else(|_| backend.cluster_view()))
+}
+
+pub(super) async fn hot_keys(request: &HttpRequest<'_>) -> Result<Response, Problem> {
+    request.require_feature(Feature::HotKeyQuestions, "this list")?;
+    let question = requests::ask_all_nodes(Question { topic: Topic::HotKeys, body: Bytes::new() });
+    let timeout = request.time_left()?.min(STATUS_TIME_MAX);
+    let answers = request.server.request(question, timeout).await.map_err(problem_of)?;
+    let mut complete = answers.silent.is_empty();
+    let mut all = Vec::new();
+    for (_, body) in answers.bodies {
+        match KeyLoad::decode_all(body) {
+            Ok(keys) => all.extend(keys),
+            Err(_) => complete = false,
+        }
+    }
+    let listed =
+        |KeyLoad { key, shard, load }| ListedHotKey { key: HotKeyStatus::of(&key), shard, load };
+    let keys = KeyLoad::hottest(all.into_iter()).into_iter().map(listed).collect();
+    let json = serde_json::to_vec(&HotKeyList { keys, complete }).expect("plain data is JSON");
+    Ok(Response::json(StatusCode::OK, json))
 }
 
 pub(super) fn locate(request: &HttpRequest<'_>, key: &str) -> Result<Response, Problem> {

@@ -88,6 +88,8 @@ pub(super) async fn respond(
         Route::ShardMerge(id) => Box::pin(admin::merge_shards(request, id)).await,
         Route::RequestShards => Box::pin(admin::request_shards(request)).await,
         Route::AvoidSlowNodes => Box::pin(admin::avoid_slow_nodes(request)).await,
+        Route::SetReplicas => Box::pin(admin::set_replicas(request)).await,
+        Route::HotKeys => Box::pin(cluster::hot_keys(request)).await,
         Route::PreferLeaders => Box::pin(admin::prefer_leaders(request)).await,
         Route::Rebalance => Box::pin(admin::rebalance(request)).await,
         Route::Recover => Box::pin(admin::recover(request)).await,

@@ -53,6 +53,7 @@ pub(super) async fn metrics(request: &HttpRequest<'_>) -> Response {
         u64::from(server.options.has_plain_network_listener),
     ));
     write_settings(&mut exposition, server);
+    server.options.old_tokens.write_metrics(&mut exposition);
     if server.backend.starting().is_none() {
         super::databases::write_metrics(&mut exposition, request);
     }

@@ -44,6 +44,9 @@ struct UserDocument {
     certificate: Option<String>,
     #[serde(skip_deserializing, skip_serializing_if = "std::ops::Not::not")]
     has_certificate: bool,
+    /// When the last of its replaced tokens stops working.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    old_token_ends_ms: Option<u64>,
     /// The hash of its token, as an archive stores it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     token_hash: Option<String>,
@@ -71,6 +74,7 @@ struct RotationDocument {
 /// `GET /v1/users`
 pub(super) fn list(request: &HttpRequest<'_>) -> Result<Response, Problem> {
     let shows_hashes = admin::is_set(request, "hashes")?;
+    let now = request.gateway().time();
     let document = |(name, user): (String, User)| {
         let mut document = document_of(name, &user);
         if shows_hashes {
@@ -80,6 +84,10 @@ pub(super) fn list(request: &HttpRequest<'_>) -> Result<Response, Problem> {
             } else {
                 document.token_hash = hash;
             }
+        } else {
+            // Archives store the list with hashes, and keep their format.
+            let end = user.previous_tokens.iter().map(|(_, until)| *until).max();
+            document.old_token_ends_ms = end.filter(|end| *end > now).map(|end| end.0);
         }
         document
     };
@@ -247,6 +255,7 @@ fn document_of(name: String, User { rights, has_certificate, .. }: &User) -> Use
         write: texts(&rights.write),
         certificate: None,
         has_certificate: *has_certificate,
+        old_token_ends_ms: None,
         token_hash: None,
         certificate_hash: None,
     }

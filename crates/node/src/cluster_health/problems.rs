@@ -236,9 +236,15 @@ pub(super) fn size_problem(evidence: &Evidence) -> Option<String> {
     }
     let replicas = evidence.replicas_desired;
     let more = if missing == 1 { "one more".to_owned() } else { format!("{missing} more") };
-    Some(format!(
+    let mut problem = format!(
         "each shard needs {replicas} nodes, and the cluster has {nodes}: start {more} with --join"
-    ))
+    );
+    // The advice must not be to give up failover.
+    if nodes >= 3 {
+        let fitting = if nodes.is_multiple_of(2) { nodes - 1 } else { nodes };
+        problem += &format!(", or run `flotilla cluster set-replicas {fitting}`");
+    }
+    Some(problem)
 }
 
 /// Members that run, and do not reach each other.
@@ -304,9 +310,16 @@ pub(super) fn summary(
         0 if !shards.unknown.is_empty() => "the state of some shards is not known yet".to_owned(),
         0 if nodes == 1 && level != HealthLevel::Ok => "this is the only node".to_owned(),
         0 if level != HealthLevel::Ok => "cannot lose another node".to_owned(),
+        0 if evidence.replicas_desired == 1 => {
+            "each key has only one copy; failover needs three nodes and `flotilla cluster \
+             set-replicas 3`"
+                .to_owned()
+        }
         0 if nodes == 1 => "cannot lose it; start two more with --join for failover".to_owned(),
         0 if nodes == 2 => {
-            "cannot lose a node; start a third one with --join for failover".to_owned()
+            "cannot lose a node; start a third one with --join for failover; until then, writes \
+             do not wait for their second copy"
+                .to_owned()
         }
         0 if shards.incomplete > 0 => "cannot lose a node until all replicas are copied".to_owned(),
         0 => "cannot lose a node at this moment".to_owned(),

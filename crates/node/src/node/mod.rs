@@ -36,7 +36,7 @@ use flotilla_control::ControlState;
 use flotilla_protocol::admin::REMOVED;
 use flotilla_protocol::keyspace::SlotMap;
 use flotilla_protocol::message::PeerMessage;
-use flotilla_protocol::report::Figures;
+use flotilla_protocol::report::{Figures, KeyLoad};
 use flotilla_protocol::stats::NodeStats;
 use flotilla_storage::log::Recovered;
 pub use flotilla_types::failure_detection::TICK;
@@ -239,6 +239,7 @@ impl Node {
             Event::AppendUnsent { group, to } => shards.handle_append_unsent(group, to),
             Event::Store(event) => shards.handle_store(event, cx, turn),
             Event::Scanned { part, scanned } => shards.handle_scanned(part, scanned, cx, turn),
+            Event::CommandSampled(key) => shards.note_sampled_command(&key, cx),
             Event::CallEnded { id, reply } => self.router.calls.handle_ended(id, reply, turn),
             Event::Answered { to, number, body } if to == cx.me => {
                 self.router.questions.handle_answer(to, number, body, turn)
@@ -327,6 +328,11 @@ impl Node {
     /// The shards that this node leads, with their slots.
     pub fn led_shards(&self) -> Vec<(ShardId, Slots)> {
         self.shards.led(&self.cx)
+    }
+
+    /// The keys with the most load in the shards that this node leads.
+    pub fn hottest_keys(&self) -> Vec<KeyLoad> {
+        self.shards.hottest_keys()
     }
 
     /// The replicas on this node.

@@ -175,6 +175,7 @@ fn feature_of(action: &AdminAction) -> Option<Feature> {
         AdminAction::CreateUser { rights, .. } if rights.is_confined() => {
             Some(Feature::DatabaseSettings)
         }
+        AdminAction::SetReplicas { .. } => Some(Feature::ReplicaSetting),
         AdminAction::PreferLeaders { .. } => Some(Feature::LeaderPreference),
         AdminAction::NoteArchive(_) | AdminAction::ForgetArchive { .. } => {
             Some(Feature::NamedArchives)

@@ -6,6 +6,7 @@ use crate::turn::effect::StoreJob;
 use flotilla_protocol::message::PeerMessage;
 use flotilla_protocol::report::Report;
 use flotilla_protocol::request::Reply;
+use flotilla_types::Feature;
 use flotilla_types::failure_detection::{PAUSE_MIN, REPORT_INTERVAL};
 use std::time::Duration;
 
@@ -22,6 +23,9 @@ impl Node {
         // missed ticks are dropped.
         let ticks_late = now.saturating_since(self.next_tick).as_nanos() / TICK.as_nanos();
         let missed = ticks_late.min(self.idle_ticks.into()) as u32;
+        if self.cx.control.allows(Feature::LoopDelays) {
+            self.cx.peers.note_loop_delay(now - (self.next_tick + TICK * missed));
+        }
         self.next_tick = (self.next_tick + TICK * (missed + 1)).max(now + TICK / 2);
         self.watch_own_health();
         if std::mem::take(&mut self.report_is_due) {

@@ -17,6 +17,9 @@ const LATENCY_MAX: Duration = Duration::from_secs(1);
 pub(super) struct OwnProbes {
     /// The latest first.
     samples: VecDeque<MachineSample>,
+    /// The worst delay of a tick in each of these seconds, and in the current one.
+    loop_delays: VecDeque<Micros>,
+    current_loop_delay: Option<Micros>,
     summary: Option<Probes>,
     /// `None` if a link has failed.
     pub(super) round_trip_max: Option<Micros>,
@@ -70,10 +73,20 @@ impl Peers {
             .find(|node| through(*node).is_some_and(|time| time * SLOW_FACTOR < direct.duration()))
     }
 
+    /// A tick has come so much later than planned.
+    pub(crate) fn note_loop_delay(&mut self, delay: Duration) {
+        let worst = &mut self.probes.current_loop_delay;
+        *worst = Some(Micros::of(delay)).max(*worst);
+    }
+
     /// Call this once per second.
     pub(crate) fn handle_sample(&mut self, sample: MachineSample, now: Instant) {
         self.probes.samples.truncate(WINDOW - 1);
         self.probes.samples.push_front(sample);
+        if let Some(delay) = self.probes.current_loop_delay.take() {
+            self.probes.loop_delays.truncate(WINDOW - 1);
+            self.probes.loop_delays.push_front(delay);
+        }
         let is_reachable = |node: &NodeId| self.unreachable_since(*node, now).is_none();
         let reachable: Vec<NodeId> = self.members.keys().copied().filter(is_reachable).collect();
         self.probes.latency_max =
@@ -96,6 +109,9 @@ impl Peers {
         // This node and the nearer half of its partners are a majority.
         let (round_trip, is_steady) = median(links.map(|(time, is_steady, _)| (time, is_steady)));
         let machine = MachineSample::median(self.probes.samples.iter());
-        Some(Probes { machine, round_trip, is_steady, round_trip_max, farthest: Some(farthest) })
+        let delays = &self.probes.loop_delays;
+        let loop_delay = (!delays.is_empty()).then(|| median(delays.iter().copied()));
+        let farthest = Some(farthest);
+        Some(Probes { machine, round_trip, is_steady, round_trip_max, farthest, loop_delay })
     }
 }

@@ -3,7 +3,9 @@
 use super::Shards;
 use crate::shards::budget::waiting;
 use crate::turn::Context;
+use flotilla_protocol::report::KeyLoad;
 use flotilla_protocol::stats::NodeStats;
+use flotilla_types::Key;
 use flotilla_types::Timestamp;
 
 impl Shards {
@@ -19,7 +21,23 @@ impl Shards {
             if let Some(leader) = &mut replica.leader {
                 leader.load.measure(cx.now.instant);
             }
+            if let Some(shard) = replica.key().group.shard() {
+                replica.slot_stats.measure(shard, cx.now.instant);
+            }
         }
+    }
+
+    /// The executor has sampled a command on this key. Many commands share one commit.
+    pub(crate) fn note_sampled_command(&mut self, key: &Key, cx: &Context) {
+        if let Some(replica) = self.replicas.get_mut(&cx.group_of(key)) {
+            replica.add_load(key, KeyLoad::PER_SAMPLE);
+        }
+    }
+
+    /// Of the shards that this node leads.
+    pub(crate) fn hottest_keys(&self) -> Vec<KeyLoad> {
+        let led = self.replicas.values().filter(|replica| replica.is_leader());
+        KeyLoad::hottest(led.flat_map(|replica| replica.slot_stats.recent_keys()).cloned())
     }
 
     /// Sets the gauges that describe the replicas.

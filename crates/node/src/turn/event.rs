@@ -12,7 +12,7 @@ use flotilla_storage::log::LogEnd;
 use flotilla_storage::store::CheckpointAdvice;
 use flotilla_storage::store::layout::RowPrefix;
 use flotilla_types::{
-    Entry, GroupId, IdMap, Instant, LogIndex, NodeId, ReplicaId, ReplicaKey, Timestamp,
+    Entry, GroupId, IdMap, Instant, Key, LogIndex, NodeId, ReplicaId, ReplicaKey, Timestamp,
 };
 
 /// The time of an event, by the node's two clocks.
@@ -28,6 +28,8 @@ pub struct Now {
 pub enum Event {
     /// A client's request.
     Request { reply_id: ReplyId, request: Request, expires: Instant, recipient: Option<Recipient> },
+    /// The executor has received one of `KeyLoad::PER_SAMPLE` commands, with this first key.
+    CommandSampled(Key),
     /// Messages of another node, in order. Without any: a large one is arriving.
     Messages { from: NodeId, messages: Vec<PeerMessage> },
     /// A connection to another node is established.

@@ -4,6 +4,7 @@ use crate::report::HotKey;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
+use flotilla_types::ShardId;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -19,6 +20,23 @@ pub struct HotKeyStatus {
     pub truncated: bool,
     /// Its share of the slot's load.
     pub percent: u8,
+}
+
+/// The response to `GET /v1/cluster/hot-keys`.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct HotKeyList {
+    pub keys: Vec<ListedHotKey>,
+    /// Whether all members have answered.
+    pub complete: bool,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub struct ListedHotKey {
+    /// Its share is that of the shard's load.
+    #[serde(flatten)]
+    pub key: HotKeyStatus,
+    pub shard: ShardId,
+    pub load: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -72,7 +90,6 @@ pub fn without_hot_keys(json: Bytes) -> serde_json::Result<Bytes> {
 mod tests {
     use super::*;
     use crate::status::HotSlot;
-    use flotilla_types::ShardId;
     use serde_json::json;
 
     fn truncated(name: &[u8]) -> HotKeyStatus {

@@ -13,7 +13,7 @@ use crate::verdict::VerdictStatus;
 pub use archive::{ArchivePoints, ArchiveRole, ArchiveStatus, LoadedPoint, PointStatus};
 use bytes::Bytes;
 use flotilla_types::{ClusterId, NodeId, ShardId};
-pub use hot_keys::{HotKeyStatus, without_hot_keys};
+pub use hot_keys::{HotKeyList, HotKeyStatus, ListedHotKey, without_hot_keys};
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 

@@ -324,13 +324,14 @@ impl Entry {
         let multi = status.queued.map_or(-1, |count| count as i64);
         let user = details.user_name();
         let protocol = status.protocol as u8;
+        let old_token = if status.has_old_token { " old-token=1" } else { "" };
         let unread = details.messages.as_ref().map(UnreadProbe::measure).unwrap_or_default();
         let buffers = self.buffers.fields(*multi_bytes, unread);
         format!(
             "id={id} addr={client} laddr={listener} fd={descriptor} name={name} age={age} \
              idle={idle} flags={flags} db={database} sub={sub} psub={psub} ssub={ssub} \
              multi={multi} {buffers} cmd={command} user={user} redir={redirect} resp={protocol} \
-             lib-name={library} lib-ver={library_version}\n"
+             lib-name={library} lib-ver={library_version}{old_token}\n"
         )
     }
 }

@@ -141,8 +141,10 @@ impl Service for SentinelServer {
         }
     }
 
-    async fn refuse(self: Rc<Self>, socket: TcpStream, _from: IpAddr) {
-        let _ = super::connection::refuse(&self.shared.options, socket).await;
+    /// Any client gets its answers, because its node may be another one. It cannot subscribe.
+    async fn serve_surplus(self: Rc<Self>, socket: TcpStream, from: IpAddr, client: Client) {
+        let serve = async |socket| Rc::clone(&self).serve(socket, from, client).await;
+        super::surplus::serve(&self.shared.options, socket, serve).await;
     }
 
     fn sweep_interval(&self) -> Duration {

@@ -4,7 +4,6 @@ mod attempts;
 
 use crate::error::BatchError;
 use crate::hot_keys::RunningWrite;
-use crate::requests::CROWDED_REPLY_BYTES_MAX;
 use crate::script_cache::CallScripts;
 use crate::{Session, functions};
 use attempts::{Attempts, Remedy};
@@ -134,9 +133,8 @@ async fn send_read(request: &CallRequest, session: &Session<'_>) -> Result<CallR
     let limits = &service.settings().call_limits;
     let seed = service.rng.borrow_mut().next_u64();
     let reply = read(node, &*node.cached_store(), limits, request, seed).await?;
-    if service.unread().is_crowded()
-        && let CallReply::Done(answer) = &reply
-        && answer.values.iter().map(reply_bytes).sum::<usize>() > CROWDED_REPLY_BYTES_MAX
+    if let CallReply::Done(answer) = &reply
+        && !service.has_room_for_reply(|| answer.values.iter().map(reply_bytes).sum())
     {
         return Err(Failure::too_many_unread());
     }

@@ -12,7 +12,7 @@ use flotilla_protocol::keyspace::SlotMap;
 use flotilla_protocol::recipient::Recipient;
 use flotilla_protocol::request::{Failure, Reply, Request};
 use flotilla_types::{
-    ClusterId, EventClasses, GroupId, IdMap, IdSet, Instant, NodeId, ShardId, Slots, Space,
+    ClusterId, EventClasses, GroupId, IdMap, IdSet, Instant, Key, NodeId, ShardId, Slots, Space,
     Timestamp,
 };
 use std::cell::RefCell;
@@ -92,6 +92,10 @@ impl ExecutorHost {
 impl Host for ExecutorHost {
     fn answer(&self, id: u64, reply: Result<Bytes, Failure>) {
         self.node.push(Event::CallEnded { id, reply });
+    }
+
+    fn note_sample(&self, key: Key) {
+        self.node.push(Event::CommandSampled(key));
     }
 
     fn local_store(&self) -> Box<dyn LocalStore + '_> {

@@ -87,6 +87,8 @@ pub struct Started {
     pub data_dir: PathBuf,
     /// The memory budget.
     pub memory_bytes: usize,
+    /// The value of `--replicas`, which counts only for a new cluster.
+    pub replicas: Option<u32>,
     pub kind: StartKind,
     /// Whether other nodes join with `--cluster-secret`.
     pub has_cluster_secret: bool,
@@ -330,6 +332,7 @@ impl Start {
             requires_credentials: self.config.require_credentials,
             data_dir: self.config.data_dir.clone(),
             memory_bytes: self.config.limits.memory.total_bytes,
+            replicas: self.config.replicas,
             kind: data.start,
             has_cluster_secret: self.config.cluster_secret.is_some(),
             first_access: None,
@@ -494,15 +497,17 @@ fn warn_of_ignored_flags(config: &ServerConfig, control: &ControlState) {
              {user}`, and store the result in its place"
         );
     }
-    for (flag, given, actual) in [
-        ("--shards", config.shards, control.shards_min),
-        ("--replicas", config.replicas, control.replicas_desired),
-    ] {
-        if let Some(given) = given.filter(|given| *given != actual) {
-            tracing::warn!(
-                "{flag} {given} is ignored: the cluster was created with {flag} {actual}"
-            );
-        }
+    let ControlState { shards_min, replicas_desired, .. } = *control;
+    if let Some(given) = config.shards.filter(|given| *given != shards_min) {
+        tracing::warn!(
+            "--shards {given} is ignored: the cluster was created with --shards {shards_min}"
+        );
+    }
+    if let Some(given) = config.replicas.filter(|given| *given != replicas_desired) {
+        tracing::warn!(
+            "--replicas {given} is ignored: the cluster has --replicas {replicas_desired}; to \
+             change that, run `flotilla cluster set-replicas {given}`"
+        );
     }
 }
 

@@ -161,3 +161,37 @@ fn redis_port_is_not_a_sentinel_and_its_clients_are_counted_on_other_nodes() {
         first.stop().await;
     });
 }
+
+#[test]
+fn administrators_reach_a_node_whose_places_are_taken() {
+    on_one_thread(async |directory| {
+        let mut config = sentinel_config(directory.path(), None);
+        config.limits.http_connections_max = 2;
+        let server = start(config).await.expect("a start");
+        let token = server.create_user("shop").await;
+        let mut leaked = Vec::new();
+        for _ in 0..200 {
+            let mut client = Client::open(redis_of(&server)).await;
+            client.ask("CLIENT SETNAME leak").await;
+            leaked.push(client);
+        }
+        let refusal = "-ERR max number of clients reached\nPING -> closed";
+        for script in [
+            format!("GET k -> {refusal}"),
+            format!("AUTH {token} -> +OK\nCLIENT LIST -> {refusal}"),
+        ] {
+            Client::open(redis_of(&server)).await.expect(&script).await;
+        }
+        assert_eq!(server.ask("GET", "/v1/kv/k", "").await.0, 503);
+        assert_eq!(server.ask("GET", "/v1/cluster", "").await.0, 200);
+        assert_eq!(server.ask("DELETE", "/v1/users/shop", "").await.0, 200);
+        let mut sentinel = Client::open(sentinel_of(&server)).await;
+        sentinel.ask_until(ASK, "127.0.0.1").await;
+        sentinel.expect("SUBSCRIBE +switch-master -> -ERR max number").await;
+        let mut admin = Client::open(redis_of(&server)).await;
+        assert!(admin.ask("CLIENT LIST").await.contains("name=leak"));
+        admin.expect("CLIENT KILL TYPE normal -> :").await;
+        server.ask_until(404, "GET", "/v1/kv/k", "").await;
+        server.stop().await;
+    });
+}

@@ -69,6 +69,7 @@ fn slow_reader_delays_only_large_replies() {
     on_one_thread(async |directory| {
         let (server, address) = start_with_limit(directory.path(), 16 << 20).await;
         server.put("large", &"x".repeat(1 << 20)).await;
+        server.put("medium", &"x".repeat(50_000)).await;
         let mut slow = TcpStream::connect(address).await.expect("a connection");
         let command = format!("MGET{}\r\n", " large".repeat(16));
         slow.write_all(command.as_bytes()).await.expect("a write");
@@ -81,6 +82,8 @@ fn slow_reader_delays_only_large_replies() {
         });
         let script = "GETSET small 1 -> $-1
                       GETDEL small -> $1 1
+                      GET medium -> $50000
+                      GETDEL medium -> $50000
                       GETDEL large -> -TRYAGAIN
                       EXISTS large -> :1";
         Client::open(address).await.expect(script).await;
@@ -184,6 +187,28 @@ fn read_of_a_collection_waits_for_memory() {
         idle.write_all(&echo).await.expect("an open connection");
         assert_eq!(idle.read_u8().await.expect("a reply"), b'$');
         client.expect("LRANGE list 0 -1 -> *1 $20000").await;
+        server.stop().await;
+    });
+}
+
+#[test]
+fn slow_senders_leave_room_for_other_writes() {
+    on_one_thread(async |directory| {
+        let (server, address) = start_with_limit(directory.path(), 4 << 20).await;
+        let value = "x".repeat(7 << 20);
+        let command = encode_command(&["MSET", "a", &value, "b", &value]);
+        let mut senders = Vec::new();
+        for _ in 0..2 {
+            // The sockets cannot hold that much, so the node has counted most of it.
+            let mut slow = TcpStream::connect(address).await.expect("a connection");
+            slow.write_all(&command[..command.len() - 2]).await.expect("a write");
+            senders.push(slow);
+        }
+        Client::open(address).await.expect(&format!("SET c {} -> +OK", &value[..500_000])).await;
+        for mut slow in senders {
+            slow.write_all(b"\r\n").await.expect("a write");
+            assert_eq!(slow.read_u8().await.expect("a reply"), b'+');
+        }
         server.stop().await;
     });
 }

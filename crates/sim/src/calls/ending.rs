@@ -47,6 +47,7 @@ impl World {
         self.add_client(0, jobs::read_all);
         self.add_client(0, documents::read_all);
         self.add_client(0, trims::read_all);
+        self.check_orders();
         self.wait_for_clients();
     }
 

@@ -7,6 +7,7 @@
 //! | `socket` | what a server provides for a Redis connection |
 //! | `sentinel` | the Sentinel of a process |
 //! | `applications` | clients that ask the Sentinels for their node |
+//! | `impatient` | clients that time out, and continue at another node |
 //! | `clients` | the workloads, each with its checks |
 //! | `commands` | the commands in flight, for the checker of availability |
 //! | `ending` | the steps after the faults |
@@ -15,12 +16,14 @@ mod applications;
 pub mod clients;
 mod commands;
 mod ending;
+mod impatient;
 mod port;
 mod process;
 mod sentinel;
 mod socket;
 
 pub(crate) use commands::Command;
+pub use impatient::ORDER_FORMS;
 pub(crate) use process::Services;
 
 use crate::checkers::Violation;
@@ -37,6 +40,7 @@ use clients::messages::Subscription;
 use commands::Commands;
 use flotilla_node::LocalRows;
 use flotilla_types::{GroupId, Key, Transaction, Version};
+use impatient::Order;
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -52,6 +56,7 @@ pub(crate) const PROGRESS: &str = "progress";
 pub(crate) const PIPELINES: &str = "pipelines";
 pub(crate) const WATCHED_KEYS: &str = "watched keys";
 pub(crate) const DISCONNECTS: &str = "disconnects";
+pub const ONE_WRITER: &str = "one writer";
 pub(crate) const CACHES: &str = "caches";
 pub(crate) const EVICTIONS: &str = "evictions";
 const EVENTS: &str = "keyspace events";
@@ -71,6 +76,7 @@ pub(crate) const PROPERTIES: &[&str] = &[
     PIPELINES,
     WATCHED_KEYS,
     DISCONNECTS,
+    ONE_WRITER,
     WATCH,
     BACKUP,
 ];
@@ -87,6 +93,7 @@ pub struct Calls {
     pub(crate) must_succeed: bool,
     commands: RefCell<Commands>,
     applications: Vec<Rc<Application>>,
+    orders: RefCell<Vec<Order>>,
     /// Executors have pages of the usual size, and enough memory.
     pub has_usual_sizes: Cell<bool>,
     has_events: OnceCell<bool>,

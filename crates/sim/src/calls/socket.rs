@@ -31,9 +31,9 @@ pub(super) struct Admin(pub(super) Arc<Caller>);
 pub(super) struct NoTools;
 
 impl Socket {
-    pub(super) fn new(service: &Service) -> Socket {
+    pub(super) fn new(service: &Service, state: Rc<SocketState>) -> Socket {
         Socket {
-            state: Rc::default(),
+            state,
             replies: Replies::new(service.unread().clone(), Arc::clone(service.stats())),
         }
     }

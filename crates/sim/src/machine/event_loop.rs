@@ -67,6 +67,10 @@ impl World {
         if runs_at > self.now {
             return self.queue.push(runs_at, SimEvent::Turn(number, incarnation));
         }
+        if self.now == host.paused_until {
+            // As in the server, connections look at their sockets first.
+            self.serve(number);
+        }
         self.note_time_of_writes(number);
         let host = &mut self.hosts[number];
         let now = host.clock.now(self.now);

@@ -8,6 +8,7 @@ mod contention;
 mod control_changes;
 mod dead_leader;
 mod dead_members;
+mod departures;
 mod driver;
 mod fleet;
 mod forced_removal;

@@ -247,13 +247,13 @@ fn pop_from_another_shard_stops_when_its_client_leaves() {
 }
 
 #[test]
-fn pipeline_of_a_client_that_has_left_runs_up_to_its_first_pop() {
+fn pipeline_of_a_client_that_has_left_in_a_failover_does_not_run() {
     let mut cluster = Cluster::start(3, 3);
     let multi = ["MULTI", "RPUSH q job", "EXEC"].map(words);
     let push = [eval("return redis.call('RPUSH', KEYS[1], 'first')", "1 q")];
     let set = ["MULTI", "SET later 1", "EXEC"].map(words);
     cluster.leave_during_freeze(0, [&push[..], &multi, &[eval(POP, "1 q")], &set].concat());
-    assert_eq!(cluster.ask(0, "LLEN q"), Ok(Value::Integer(2)));
+    assert_eq!(cluster.ask(0, "LLEN q"), Ok(Value::Integer(0)));
     assert_eq!(cluster.ask(0, "EXISTS later"), Ok(Value::Integer(0)));
 }
 

@@ -1,6 +1,7 @@
 //! The executor on a node that the tests control. The simulation runs it on real nodes.
 
 mod collections;
+mod departures;
 mod full_disk;
 mod linear_work;
 mod memory;

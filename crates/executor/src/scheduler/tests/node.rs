@@ -10,6 +10,7 @@ use flotilla_gateway::{Gateway, Pending};
 use flotilla_protocol::call::CallJob;
 use flotilla_protocol::databases::Limit;
 use flotilla_protocol::keyspace::SlotMap;
+use flotilla_protocol::recipient::{Presence, Recipient};
 use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
 use flotilla_protocol::scan::{ScanItem, ScanPage, ScanRequest};
 use flotilla_protocol::transaction::{ShardRead, ShardReply, Vote};
@@ -53,6 +54,8 @@ pub(super) struct State {
     /// While this is set, slow runs do not end.
     pub(super) lacks_cpu: bool,
     pub(super) slow_run_time: Duration,
+    /// A slow run ends only once the test has advanced the time by this much.
+    pub(super) slow_run_wait: Duration,
     pub(super) has_garbage: bool,
     /// How far the clocks of the shards are ahead of the node's time.
     pub(super) ahead_ms: u64,
@@ -149,6 +152,15 @@ impl Rig {
             expires: self.state().now + TIMEOUT,
         });
         id
+    }
+
+    pub(super) fn submit_for_client(&self, text: &str) -> (u64, Arc<Presence>) {
+        let id = self.state().next_id();
+        let client = Arc::default();
+        let recipient = Some(Recipient::Client(Arc::clone(&client)));
+        let (body, expires) = (request(text).encode(), self.state().now + TIMEOUT);
+        self.executor.submit(CallJob { id, key: None, recipient, body, ticket: None, expires });
+        (id, client)
     }
 
     /// Runs the executor without answering its requests.
@@ -475,8 +487,9 @@ impl Host for Node {
 
     fn run_slowly(&self, run: SlowRun) -> Pending<SlowResult> {
         let result = RefCell::new(Some(run.run(self, &Scripts::new(1 << 20))));
+        let end = self.0.borrow().now + self.0.borrow().slow_run_wait;
         self.until(move |state| {
-            if state.lacks_cpu {
+            if state.lacks_cpu || state.now < end {
                 return None;
             }
             state.now = state.now + state.slow_run_time;

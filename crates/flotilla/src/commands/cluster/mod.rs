@@ -3,6 +3,7 @@
 mod avoid_slow_nodes;
 mod drain;
 mod finish_upgrade;
+mod hot_keys;
 mod join_token;
 mod leader;
 mod locate;
@@ -16,6 +17,7 @@ mod recover;
 mod remove;
 mod replace;
 mod rotate_ca;
+mod set_replicas;
 mod shards;
 mod split;
 pub(super) mod status;
@@ -40,6 +42,8 @@ enum ClusterCommand {
     Nodes(ShowArgs),
     /// List the shards with their slots, size, load, leaders and replicas.
     Shards(ShowArgs),
+    /// List the keys with the most load in the last seconds.
+    HotKeys(ShowArgs),
     /// Show the shard and the nodes of a key.
     Locate(locate::LocateArgs),
     /// Move all replicas off a node, then remove it.
@@ -61,6 +65,9 @@ enum ClusterCommand {
   flotilla cluster prefer-leaders n1 n2    # n2 leads while n1 cannot
   flotilla cluster prefer-leaders --none")]
     PreferLeaders(prefer_leaders::PreferLeadersArgs),
+    /// Change the number of replicas of each shard.
+    #[command(after_help = "Example: flotilla cluster set-replicas 5    # survive two failures")]
+    SetReplicas(set_replicas::SetReplicasArgs),
     /// Split a shard, or all of them. Shards also split automatically.
     #[command(after_help = "Examples:
   flotilla cluster split 7
@@ -115,6 +122,8 @@ impl ClusterArgs {
             ClusterCommand::Leader(args) => args.run().await?,
             ClusterCommand::AvoidSlowNodes(args) => args.run().await?,
             ClusterCommand::PreferLeaders(args) => args.run().await?,
+            ClusterCommand::SetReplicas(args) => args.run().await?,
+            ClusterCommand::HotKeys(args) => hot_keys::run(args).await?,
             ClusterCommand::Split(args) => args.run().await?,
             ClusterCommand::Merge(args) => args.run().await?,
             ClusterCommand::Rebalance(command) => command.run().await?,

@@ -118,7 +118,7 @@ impl TaskArgs {
 }
 
 /// The result of a dry run.
-fn plan_text(plan: &[PlannedChange]) -> String {
+pub(super) fn plan_text(plan: &[PlannedChange]) -> String {
     let bytes: u64 = plan.iter().map(|planned| planned.bytes).sum();
     let mut text = match plan.len() {
         0 => "nothing would move\n".to_owned(),

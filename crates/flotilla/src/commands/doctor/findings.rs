@@ -94,10 +94,19 @@ pub(super) fn warnings(facts: &Facts) -> Vec<Finding> {
         .into_iter()
         .flatten()
         .chain(facts.status.health.critical_zones.iter().map(|zone| critical_zone(zone)))
+        .chain(single_copies(facts))
         .chain(settings::warnings(facts))
         .chain(databases::warnings(facts))
         .chain(slow_nodes::warnings(&facts.status))
         .collect()
+}
+
+fn single_copies(facts: &Facts) -> Option<Finding> {
+    (facts.status.replicas_desired == 1 && facts.status.members().count() > 1).then(|| Finding {
+        check: "replicas",
+        text: "each key has only one copy, so the loss of any disk loses keys".to_owned(),
+        fix: Some("run `flotilla cluster set-replicas 3`".to_owned()),
+    })
 }
 
 fn critical_zone(zone: &str) -> Finding {

@@ -10,6 +10,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddrV4;
 
 const SENTINEL: &str = "advertise-sentinel";
+/// A replaced token counts as in use for this long after a request.
+const OLD_TOKEN_MINUTES: f64 = 10.0;
 
 impl NodeFacts {
     fn values_of(&self, setting: &str) -> impl Iterator<Item = &str> + use<'_> {
@@ -31,7 +33,11 @@ impl NodeFacts {
 
 pub(super) fn warnings(facts: &Facts) -> Vec<Finding> {
     let differences = SHARED_SETTINGS.iter().filter_map(|(name, _)| difference(name, facts));
-    differences.chain(lone_listeners(facts)).chain(outdated_tokens(facts)).collect()
+    differences
+        .chain(lone_listeners(facts))
+        .chain(outdated_tokens(facts))
+        .chain(old_tokens_in_use(facts))
+        .collect()
 }
 
 /// Each as `n1 at HOST:PORT`.
@@ -116,6 +122,23 @@ fn outdated_tokens(facts: &Facts) -> impl Iterator<Item = Finding> {
              one",
             shell_word(user)
         )),
+    })
+}
+
+fn old_tokens_in_use(facts: &Facts) -> impl Iterator<Item = Finding> {
+    let metrics = facts.responses().flat_map(|(_, node)| &node.metrics);
+    let recent = metrics.filter(|(_, seconds)| **seconds < OLD_TOKEN_MINUTES * 60.0);
+    let users = recent.filter_map(|(series, _)| {
+        series.strip_prefix("flotilla_old_token_idle_seconds{user=\"")?.strip_suffix("\"}")
+    });
+    BTreeSet::from_iter(users).into_iter().map(|user| Finding {
+        check: "users",
+        text: format!("an old token of {user} was used in the last {OLD_TOKEN_MINUTES} minutes"),
+        fix: Some(
+            "give its clients the new token, and let them reconnect; `flotilla user list` shows \
+             the time left, and CLIENT LIST marks them with old-token=1"
+                .to_owned(),
+        ),
     })
 }
 

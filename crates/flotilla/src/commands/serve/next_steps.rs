@@ -6,6 +6,8 @@ use flotilla_local_cluster::free_addresses;
 use flotilla_server::{ServerError, Started};
 
 const MORE_NODES: &str = "Start two more nodes to survive the loss of one.";
+const MORE_REPLICAS: &str = "Each key has only one copy. To survive the loss of a node, run \
+                             `flotilla cluster set-replicas 3`, and start two more nodes.";
 const TOKEN_ADVICE: &str = "On this machine, `flotilla cluster join-token` prints a TOKEN that \
                             lets other nodes join, and `flotilla user create` adds users.";
 
@@ -50,7 +52,8 @@ pub(super) fn next_node(started: &Started) -> String {
         }
         None => {}
     }
-    format!("{MORE_NODES} {place}:\n  {}", words.join(" "))
+    let advice = if started.replicas == Some(1) { MORE_REPLICAS } else { MORE_NODES };
+    format!("{advice} {place}:\n  {}", words.join(" "))
 }
 
 fn listener_flags(started: &Started) -> Vec<String> {

@@ -35,9 +35,14 @@ fn record_this_release() {
 
 #[test]
 #[ignore = "writes to the source tree"]
-fn record_level_4() {
-    // The ballast continues the log in a second segment.
-    record("level-4", "three-killed", || write_cluster(THIS_RELEASE, "three-killed", 20));
+fn record_level_5() {
+    record("level-5", "three-killed", || {
+        let mut cluster = write_cluster(THIS_RELEASE, "three-killed", 0);
+        cluster.start_all(current_binary());
+        cluster.command_of(current_binary(), "cluster set-replicas 5");
+        cluster.kill_all();
+        cluster
+    });
 }
 
 fn record_release(release: &str) {

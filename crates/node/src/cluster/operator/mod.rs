@@ -11,6 +11,7 @@ mod databases;
 mod leaders;
 mod nodes;
 mod rebalancing;
+mod replicas;
 mod resharding;
 pub(super) mod review;
 mod upgrade;

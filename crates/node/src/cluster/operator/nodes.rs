@@ -216,6 +216,16 @@ impl Review<'_> {
                 down.join(", ")
             ));
         }
+        let replicas = control.replicas_desired as usize;
+        if let others @ 3.. = self.active_others(node).count()
+            && others < replicas
+            && !control.is_active(node)
+        {
+            warnings.push(format!(
+                "{others} nodes are left for {replicas} replicas, so the cluster is degraded: add \
+                 nodes, or lower that number with `flotilla cluster set-replicas`"
+            ));
+        }
         let has_others_in =
             |zone: &str| self.active_others(node).any(|(_, other)| other.profile.zone == zone);
         if let Some(record) = record

@@ -5,7 +5,9 @@ use crate::cluster::reports::Reports;
 use crate::turn::Context;
 use bytes::Bytes;
 use flotilla_control::{Change, ControlCommand, NodeState, Observed};
-use flotilla_protocol::admin::{AdminAction, AdminReply, AdminStatus, NodeTask, PlannedChange};
+use flotilla_protocol::admin::{
+    AdminAction, AdminReply, AdminStatus, NodeTask, PlannedChange, ReplicasTask,
+};
 use flotilla_protocol::status::{ArchiveRole, ArchiveStatus, PointStatus};
 use flotilla_types::{EventClasses, GroupId, NodeId, ShardId, Timestamp};
 use serde::Serialize;
@@ -62,6 +64,9 @@ impl<'a> Review<'a> {
             AdminAction::PreferLeaders { names } => self.decide_preference(names),
             &AdminAction::SetLimit { database, limit, is_cache_allowed } => {
                 self.decide_limit(database, limit, is_cache_allowed)
+            }
+            &AdminAction::SetReplicas { count, may_lower } => {
+                self.decide_replicas(count, may_lower)
             }
             AdminAction::UpdateUser { name, rights } => self.decide_update_user(name, rights),
             AdminAction::NoteBackup { point } => Ok(self.decide_backup_note(*point)),
@@ -213,6 +218,10 @@ impl<'a> Review<'a> {
                 let plan = Some(changes.into_iter().map(planned).collect());
                 json(AdminStatus::Done, &NodeTask { plan, ..self.node_task(id) })
             }),
+            &AdminAction::SetReplicas { count, .. } => {
+                let plan = Some(changes.into_iter().map(planned).collect());
+                Ok(json(AdminStatus::Done, &ReplicasTask { plan, ..self.replicas_task(count) }))
+            }
             AdminAction::CreateUser { name, .. }
             | AdminAction::RotateToken { name, .. }
             | AdminAction::DeleteUser { name } => {

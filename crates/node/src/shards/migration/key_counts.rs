@@ -13,6 +13,8 @@ const NAME_BYTES_MAX: usize = 128;
 const HOT_KEYS_MAX: usize = 5;
 /// A smaller share of a slot's samples may be chance.
 const PERCENT_MIN: usize = 3;
+/// Fewer samples of a key may be chance.
+const COUNT_MIN: usize = 3;
 
 #[derive(Debug, Default)]
 pub(super) struct KeyCounts {
@@ -66,13 +68,25 @@ impl KeyCounts {
         };
         self.counters.retain(|counter| counter.slot == slot && percent(counter) >= PERCENT_MIN);
         self.counters.sort_by_key(|counter| Reverse(counter.count));
-        let hot_key = |counter: &Counter| HotKey {
-            database: counter.database,
-            name: counter.name[..counter.key_bytes.min(NAME_BYTES_MAX)].to_vec(),
-            is_truncated: counter.key_bytes > NAME_BYTES_MAX,
-            percent: percent(counter) as u8,
-        };
-        self.counters.iter().take(HOT_KEYS_MAX).map(hot_key).collect()
+        self.counters.iter().take(HOT_KEYS_MAX).map(|one| one.describe(percent(one))).collect()
+    }
+
+    /// The keys that stand out among so many samples, each with its own number of them.
+    pub(super) fn frequent(&self, samples: usize) -> impl Iterator<Item = (HotKey, usize)> {
+        let count_min = COUNT_MIN.max(samples * PERCENT_MIN / 100);
+        let frequent = self.counters.iter().filter(move |one| one.count >= count_min);
+        frequent.map(move |one| (one.describe(100 * one.count / samples), one.count))
+    }
+}
+
+impl Counter {
+    fn describe(&self, percent: usize) -> HotKey {
+        HotKey {
+            database: self.database,
+            name: self.name[..self.key_bytes.min(NAME_BYTES_MAX)].to_vec(),
+            is_truncated: self.key_bytes > NAME_BYTES_MAX,
+            percent: percent as u8,
+        }
     }
 }
 

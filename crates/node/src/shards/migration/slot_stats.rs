@@ -1,13 +1,15 @@
 //! How the requests and the bytes of a shard are spread over its slots. Only its leader measures
-//! that, to choose the border of a split and to name the hottest keys of a hot slot.
+//! that, to choose the border of a split and to name the hottest keys.
 
 use super::key_counts::KeyCounts;
-use flotilla_protocol::report::{HotKey, Median};
-use flotilla_types::Key;
+use flotilla_protocol::report::{HotKey, KeyLoad, Median};
+use flotilla_types::{Instant, Key, ShardId};
 use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
 
-/// A prime, so that samples do not follow the rhythm of a client.
-const LOAD_PER_SAMPLE: u64 = 31;
+const LOAD_PER_SAMPLE: u64 = KeyLoad::PER_SAMPLE;
+/// The list of keys for an operator covers this time, whatever the number of samples.
+const PERIOD: Duration = Duration::from_secs(5);
 const SAMPLES: usize = 512;
 
 #[derive(Debug, Default)]
@@ -20,6 +22,9 @@ pub(crate) struct SlotStats {
     round_samples: usize,
     /// The median slot of the last round, with its hottest keys.
     hottest: Option<(u16, Vec<HotKey>)>,
+    period: Period,
+    /// The frequent keys of the last period.
+    recent: Vec<KeyLoad>,
     by_size: Option<Median>,
     /// The size of the shard when `by_size` was measured.
     measured_bytes: u64,
@@ -28,7 +33,33 @@ pub(crate) struct SlotStats {
     cursor: Option<Key>,
 }
 
+#[derive(Debug, Default)]
+struct Period {
+    began: Instant,
+    key_counts: KeyCounts,
+    samples: usize,
+}
+
 impl SlotStats {
+    /// Call this regularly.
+    pub(crate) fn measure(&mut self, shard: ShardId, now: Instant) {
+        if now < self.period.began + PERIOD {
+            return;
+        }
+        let ended = std::mem::replace(&mut self.period, Period { began: now, ..Period::default() });
+        let ms = (now - ended.began).as_millis() as u64;
+        let with_load = |(key, samples)| KeyLoad {
+            key,
+            shard,
+            load: samples as u64 * LOAD_PER_SAMPLE * 1_000 / ms,
+        };
+        self.recent = ended.key_counts.frequent(ended.samples).map(with_load).collect();
+    }
+
+    pub(crate) fn recent_keys(&self) -> &[KeyLoad] {
+        &self.recent
+    }
+
     pub(crate) fn note_request(&mut self, key: &Key, load: u64) {
         self.unsampled += load;
         if self.unsampled >= LOAD_PER_SAMPLE {
@@ -42,6 +73,8 @@ impl SlotStats {
         self.samples.truncate(SAMPLES - 1);
         self.samples.push_front(slot);
         self.key_counts.add(key, slot);
+        self.period.key_counts.add(key, slot);
+        self.period.samples += 1;
         self.round_samples += 1;
         if self.round_samples == SAMPLES {
             self.end_round();

@@ -36,6 +36,26 @@ fn ends_transaction(request: &Request) -> bool {
 }
 
 impl Replica {
+    pub(super) fn add_load(&mut self, key: &Key, load: u64) {
+        if let Some(leader) = &mut self.leader {
+            leader.load.add(load);
+            self.slot_stats.note_request(key, load);
+        }
+    }
+
+    /// The first key has the cost of the request. Each further one may be a command of a pipeline,
+    /// and costs about as much as a read. The executor counts its own commands.
+    fn add_load_of(&mut self, request: &Request) {
+        let has_checks = request.transaction().is_some_and(|one| !one.checks.is_empty());
+        let mut keys = request.keys();
+        if let Some(first) = keys.next() {
+            self.add_load(first, if request.is_write() { Load::WRITE } else { 1 });
+        }
+        for key in keys.take_while(|_| !has_checks) {
+            self.add_load(key, 1);
+        }
+    }
+
     /// A read needs no leadership check if the forwarding node's voter was in this leader's term
     /// after the request began, and the two are a quorum.
     fn is_confirmed_by(&self, forwarder: Option<(NodeId, Term)>, cx: &Context) -> bool {
@@ -124,18 +144,9 @@ impl Shards {
             let detail = "the shard's replica left this node";
             return turn.refuse(waiter.to, FailureReason::NotLeader, detail);
         };
-        // Each get of a batch counts as a request, and a transaction as one.
-        let count = match &request {
-            Request::GetStale { .. } => 0,
-            request => request.count(),
-        };
-        for key in request.keys().take(count) {
-            let load = if request.is_write() { Load::WRITE } else { 1 };
+        if !matches!(request, Request::GetStale { .. }) && request.keys().next().is_some() {
             self.transfers.note_served(cx.now.instant);
-            if let Some(leader) = &mut replica.leader {
-                leader.load.add(load);
-            }
-            replica.slot_stats.note_request(key, load);
+            replica.add_load_of(&request);
         }
         match request {
             Request::GetStale { key } => {

@@ -27,6 +27,11 @@ pub struct Connection<'a> {
 impl Client {
     /// Only one connection of a client may have commands in flight.
     pub fn open(&self) -> Connection<'_> {
+        self.open_with(Rc::default())
+    }
+
+    /// The client may have closed this socket already, while its node was frozen.
+    pub(crate) fn open_with(&self, state: Rc<SocketState>) -> Connection<'_> {
         let user = Box::new(Admin(Arc::clone(&self.caller)));
         let served = flotilla_redis::Connection::new(&self.service, user, Box::new(NoTools));
         Connection {
@@ -34,7 +39,7 @@ impl Client {
             served,
             pushes: Vec::new(),
             divides_writes: true,
-            socket: Socket::new(&self.service),
+            socket: Socket::new(&self.service, state),
         }
     }
 }

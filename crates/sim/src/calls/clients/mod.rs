@@ -181,7 +181,7 @@ impl Client {
     }
 
     /// Repeats the commands until all are acknowledged.
-    async fn insist(&self, commands: Vec<Words>) -> Vec<Value> {
+    pub(super) async fn insist(&self, commands: Vec<Words>) -> Vec<Value> {
         loop {
             if let Ok(values) = self.run(commands.clone()).await {
                 return values;

@@ -1,0 +1,203 @@
+//! Clients that time out or close their side, with and without a fault (decision 97).
+
+use super::driver::{quiet, run_for};
+use super::{GROUP, leader, seconds};
+use flotilla_api::redis::Value;
+use flotilla_gateway::Gateway;
+use flotilla_sim::calls::clients::{Client, words};
+use flotilla_sim::calls::{Calls, ONE_WRITER, ORDER_FORMS};
+use flotilla_sim::injection::Ending;
+use flotilla_sim::machine::network::HostNumber;
+use flotilla_sim::scenario::Scenario;
+use flotilla_sim::trace::Lines;
+use flotilla_sim::world::{Load, World};
+use flotilla_types::PlantedFault;
+use futures_util::future::{join, select};
+use std::cell::Cell;
+use std::pin::pin;
+use std::rc::Rc;
+use std::time::Duration;
+
+const TIMEOUT: Duration = Duration::from_millis(500);
+
+/// What happens to one node. Its connections stay open, so their old frames arrive afterwards.
+#[derive(Clone, Copy, Debug)]
+enum Fault {
+    Freeze,
+    Isolation,
+    Mute,
+    Deaf,
+    OneLink,
+}
+
+fn start(hosts: usize, plant: Option<PlantedFault>) -> World {
+    let mut world = World::new(1, Scenario { plant, ..quiet(hosts, 6) }, Lines::Dropped);
+    world.healed = true;
+    world.load = Load::Nothing;
+    let calls = Calls::default();
+    calls.has_usual_sizes.set(true);
+    world.calls = Some(Rc::new(calls));
+    world.stop_calls();
+    run_for(&mut world, seconds(20));
+    world
+}
+
+/// Begins the fault of the first node, calls `meanwhile`, and ends the fault after `time`.
+fn during(world: &mut World, fault: Fault, time: Duration, meanwhile: impl FnOnce(&mut World)) {
+    let end = world.now + time;
+    let others = 1..world.hosts.len();
+    let cuts: Vec<_> = match fault {
+        Fault::Freeze => {
+            world.hosts[0].paused_until = end;
+            Vec::new()
+        }
+        Fault::Isolation => others.flat_map(|other| [(0, other), (other, 0)]).collect(),
+        Fault::Mute => others.map(|other| (0, other)).collect(),
+        Fault::Deaf => others.map(|other| (other, 0)).collect(),
+        Fault::OneLink => vec![(0, 1), (1, 0)],
+    };
+    for (from, to) in &cuts {
+        world.network.cut(*from, *to);
+    }
+    meanwhile(world);
+    world.run_until(end);
+    world.end_fault(Ending::Mend(cuts));
+    run_for(world, seconds(12));
+}
+
+/// Runs a client to its end, which must come within `time_max`.
+fn finish(
+    world: &mut World,
+    host: HostNumber,
+    time_max: Duration,
+    work: impl AsyncFnOnce(Client) + 'static,
+) {
+    let has_ended = Rc::new(Cell::new(false));
+    let shared = Rc::clone(&has_ended);
+    world.add_client(host, async move |client| {
+        work(client).await;
+        shared.set(true);
+    });
+    assert!(world.run_until_true(time_max, |_| has_ended.get()), "{:?}", world.violation);
+}
+
+/// Returns the detail of the violation, if a key has gone back.
+fn pay_orders(hosts: usize, fault: Fault, ms: u64, plant: Option<PlantedFault>) -> Option<String> {
+    let mut world = start(hosts, plant);
+    during(&mut world, fault, Duration::from_millis(ms), |world| {
+        for host in [0, 0, 0, 1, 1, 2, 2] {
+            for form in ORDER_FORMS {
+                world.begin_order(host, form, TIMEOUT);
+            }
+        }
+        world.run_orders();
+    });
+    assert!(world.check_orders() >= 5, "too few clients have timed out");
+    world.run_until(world.now + seconds(2));
+    let violation = world.violation?;
+    assert_eq!(violation.property, ONE_WRITER);
+    Some(violation.detail)
+}
+
+#[test]
+fn abandoned_writes_do_not_undo_later_ones() {
+    let mut undone = Vec::new();
+    for fault in [Fault::Freeze, Fault::Isolation, Fault::Mute, Fault::Deaf, Fault::OneLink] {
+        for (hosts, ms) in [(3, 900), (3, 2_000), (3, 7_000), (5, 1_400), (5, 25_000)] {
+            undone.extend(pay_orders(hosts, fault, ms, None).map(|key| (fault, hosts, ms, key)));
+        }
+    }
+    assert!(undone.is_empty(), "{undone:#?}");
+}
+
+#[test]
+fn checker_finds_writes_that_outlive_their_clients() {
+    for (plant, fault, ms) in [
+        (PlantedFault::AbandonedWriteSent, Fault::Freeze, 40_000),
+        (PlantedFault::AbandonedWriteSent, Fault::Isolation, 7_000),
+        (PlantedFault::LateWriteAccepted, Fault::Isolation, 2_000),
+    ] {
+        assert!(pay_orders(3, fault, ms, Some(plant)).is_some(), "{plant:?}, {fault:?}");
+    }
+}
+
+#[test]
+fn pops_of_connections_that_the_node_has_closed_take_nothing() {
+    for pop in ["BRPOP % 0", "BRPOP empty % 0", "EVAL return(redis.call('RPOP','%')) 0"] {
+        let mut world = start(3, None);
+        let lines = |form: &'static str| (0..20).map(move |n| form.replace('%', &format!("q{n}")));
+        let expect_ones = move |form| {
+            async move |client: Client| {
+                for line in lines(form) {
+                    assert_eq!(
+                        client.open().ask(&line).await,
+                        Ok(Value::Integer(1)),
+                        "{pop}: {line}"
+                    );
+                }
+            }
+        };
+        finish(&mut world, 1, seconds(5), expect_ones("LPUSH % job"));
+        during(&mut world, Fault::Isolation, seconds(6), |world| {
+            for line in lines(pop) {
+                world.add_client(0, async move |client| {
+                    let mut connection = client.open();
+                    select(pin!(connection.ask(&line)), client.port.sleep(seconds(1))).await;
+                });
+                run_for(world, Duration::from_millis(150));
+            }
+        });
+        finish(&mut world, 1, seconds(5), expect_ones("LLEN %"));
+    }
+}
+
+/// One disk is so slow that its leaders move meanwhile, and one node has long been dead.
+#[test]
+fn closed_side_alone_stops_no_write() {
+    for (slow_hosts, dead) in [(0..3, None), (0..1, None), (0..2, Some(2))] {
+        let mut world = start(3, None);
+        if let Some(host) = dead {
+            world.kill(host, true);
+            run_for(&mut world, seconds(10));
+        }
+        for host in slow_hosts {
+            world.hosts[host].sickness.syncs = Duration::from_millis(250);
+        }
+        finish(&mut world, 0, seconds(120), async |client| {
+            let mut connection = client.open();
+            connection.state().close();
+            for (number, form) in ORDER_FORMS.iter().cycle().take(60).enumerate() {
+                let text = form.replace('%', &format!("k{number}")) + &format!("; GET k{number}");
+                let replies = connection.pipeline(text.split(';').map(words).collect()).await;
+                assert_eq!(replies.last(), Some(&Ok(Value::bulk("$"))), "{text}");
+            }
+        });
+    }
+}
+
+#[test]
+fn commands_for_a_shard_without_a_quorum_end_with_their_clients() {
+    let mut world = start(3, None);
+    let survivor = leader(&world, GROUP).expect("a leader");
+    for host in (0..3).filter(|host| *host != survivor) {
+        world.kill(host, true);
+    }
+    run_for(&mut world, seconds(10));
+    let reads =
+        ["GET a", "GET a; GET b", "MGET a b", "HGET a f", "WATCH a", "SCAN 0", "KEYS *", "DBSIZE"];
+    for form in
+        reads.into_iter().chain(["PUBLISH a b", "FLUSHALL"]).chain(ORDER_FORMS.into_iter().take(4))
+    {
+        finish(&mut world, survivor, seconds(30), async move |client| {
+            let mut connection = client.open();
+            let socket = connection.state();
+            let began = client.port.now();
+            let leave = async {
+                client.port.sleep(TIMEOUT).await;
+                socket.close();
+            };
+            join(connection.pipeline(form.split(';').map(words).collect()), leave).await;
+            assert!(client.port.now() - began < 2 * TIMEOUT, "{form}");
+        });
+    }
+}
