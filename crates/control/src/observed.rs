@@ -1,7 +1,7 @@
 //! The actual state of the cluster, as the nodes report it to the control leader.
 
 use flotilla_protocol::report::GroupReport;
-use flotilla_types::{GroupId, IdMap, IdSet, NodeId, ReplicaKey};
+use flotilla_types::{GroupId, IdMap, IdSet, Member, NodeId, ReplicaKey};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -36,12 +36,18 @@ impl Observed {
         self.is_up(node) && !self.unsure.contains(&(group, node))
     }
 
+    /// Whether the replica is up, and its data is not in doubt.
+    pub fn is_intact(&self, group: GroupId, member: &Member) -> bool {
+        self.can_vote(group, member.node)
+            && !self.damaged.contains(&ReplicaKey { group, replica: member.replica })
+    }
+
     pub(super) fn can_join(&self, group: GroupId, node: NodeId) -> bool {
         self.is_up(node) && (group == GroupId::CONTROL || !self.full.contains(&node))
     }
 
     /// The report of a leader that is up.
-    pub(crate) fn live_report(&self, group: GroupId) -> Option<&GroupReport> {
+    pub fn live_report(&self, group: GroupId) -> Option<&GroupReport> {
         self.groups.get(&group).filter(|report| self.is_up(report.leader))
     }
 }

@@ -230,6 +230,46 @@ fn repairs_and_moves_do_not_wait_for_a_full_node() {
 }
 
 #[test]
+fn spare_copies_stay_while_a_remaining_one_is_unfit() {
+    for (voters, learners) in [(&[1, 2, 3][..], &[][..]), (&[1], &[2])] {
+        let mut state = ControlState::genesis(ClusterId(1), NodeId(1), profile("n1"), 1, 3);
+        let nodes = Vec::from_iter(voters.iter().chain(learners).copied().map(NodeId));
+        for node in &nodes[1..] {
+            state.apply(&add(node.0, &format!("n{}", node.0), None));
+        }
+        state.apply(&set(&state, 1, voters, learners));
+        state.replicas_desired = 1;
+        let mut report = report(&state, 1);
+        let learners = state.groups[&GroupId(1)].learners.iter();
+        report.membership.learners = learners.map(|member| (member.replica, member.node)).collect();
+        let fit = Observed {
+            groups: [(GroupId(1), report)].into(),
+            nodes: nodes.iter().map(|node| (*node, NodeHealth::Up)).collect(),
+            ..Observed::default()
+        };
+        let last_copy = |observed: &Observed| {
+            let commands = plan(&state, observed, &PlanLimits::default());
+            commands.into_iter().find_map(|command| match command {
+                ControlCommand::SetGroup { voters, learners, .. }
+                    if voters.len() + learners.len() == 1 =>
+                {
+                    Some(voters[0])
+                }
+                _ => None,
+            })
+        };
+        let node = last_copy(&fit).expect("the others are spare");
+        for unfit in [
+            Observed { unsure: [(GroupId(1), node)].into(), ..fit.clone() },
+            Observed { degraded: [node].into(), ..fit.clone() },
+            Observed { full: [node].into(), ..fit.clone() },
+        ] {
+            assert_eq!(last_copy(&unfit), None);
+        }
+    }
+}
+
+#[test]
 fn recovery_stays_on_a_full_node() {
     let mut state = ControlState::genesis(ClusterId(1), NodeId(1), profile("a"), 1, 1);
     state.apply(&add(2, "b", None));

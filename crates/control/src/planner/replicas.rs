@@ -7,7 +7,7 @@ use crate::layout::Rule;
 use crate::placement::{NodeWeight, ReplicaCache, assign};
 use crate::resharding::Resharding;
 use crate::state::{NodeState, Rebalancing};
-use flotilla_types::{ColdSort, GroupId, IdMap, IdSet, Member, NodeId, ReplicaKey};
+use flotilla_types::{ColdSort, GroupId, IdMap, IdSet, Member, NodeId};
 
 /// The next members of a group.
 struct Candidate {
@@ -221,16 +221,18 @@ impl Planner<'_> {
         let members_up = record
             .desired()
             .all(|m| self.observed.is_up(m.node) || !self.is_active(m.node) && !stays(m.node));
-        // Spare copies stay while a remaining one may need them for its repair.
-        let is_intact = |m: &Member| {
-            !self.observed.unsure.contains(&(group, m.node))
-                && !self.observed.damaged.contains(&ReplicaKey { group, replica: m.replica })
+        // Spare copies stay while a remaining one may need them, for its repair or as its leader.
+        let is_fit = |m: &Member| {
+            let can_lead =
+                !self.observed.degraded.contains(&m.node) && !self.observed.full.contains(&m.node);
+            self.observed.is_intact(group, m) && (can_lead || group == GroupId::CONTROL)
         };
-        let drops_spares = record.voters.len() > self.state.replicas_desired as usize
-            && voters.len() < record.voters.len();
+        let copies = record.desired().filter(|m| self.is_active(m.node)).count();
+        let drops_spares =
+            copies > (voters.len() + learners.len()).max(self.state.replicas_desired as usize);
         joining_up
             && members_up
-            && (!drops_spares || record.voters.iter().filter(|m| stays(m.node)).all(is_intact))
+            && (!drops_spares || record.desired().filter(|m| stays(m.node)).all(is_fit))
             && (!self.weakens(group, record, voters.len()) || self.may_weaken(record))
     }
 
