@@ -136,7 +136,7 @@ fn interrupted_conversion_begins_again_and_keeps_the_old_files() {
 
 #[test]
 fn directory_keeps_its_marker_and_its_log_format_until_the_upgrade_ends() {
-    for (release, level) in [(RELEASE_02, 1), (RELEASE_03, 2), (RELEASE_04, 3)] {
+    for (release, level) in [(RELEASE_02, 1), (RELEASE_03, 2), (RELEASE_04, 3), (RELEASE_05, 4)] {
         let mut cluster = TestCluster::unpack(release, "one-killed");
         cluster.start_all(current_binary());
         let marker =
@@ -146,7 +146,7 @@ fn directory_keeps_its_marker_and_its_log_format_until_the_upgrade_ends() {
         assert_eq!(marker(), format!("flotilla data-dir, format {level}\n"));
         assert_eq!(newest_segment_format(&cluster), Some(if level < 3 { 1 } else { 2 }));
         cluster.finish_upgrade();
-        assert_eq!(marker(), "flotilla data-dir, format 4\n");
+        assert_eq!(marker(), "flotilla data-dir, format 5\n");
         cluster.wait_for("sector checksums", || {
             cluster.ask("PUT /v1/kv/key", "", b"");
             newest_segment_format(&cluster).filter(|format| *format == 2)

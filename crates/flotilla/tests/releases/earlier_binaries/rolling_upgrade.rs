@@ -107,15 +107,7 @@ fn upgrade_return_and_upgrade(mut cluster: TestCluster, release: &str, load: Loa
     }
     Content::load(&cluster).verify(&cluster, Preserved::Versions);
     replicas::verify(&mut cluster);
-    if release == COMMIT_05 {
-        // It has the same format level, so the way back stays open.
-        cluster.start_all(old);
-        // The comparison of the replicas has written these keys.
-        cluster.ask("DELETE /v1/kv?prefix=filler", "", b"");
-        Content::load(&cluster).verify(&cluster, Preserved::Versions);
-    } else {
-        assert!(cluster.refusal(0, old).contains("format 4"));
-    }
+    assert!(cluster.refusal(0, old).contains("format 5"));
     println!("{rounds} writes and {rounds} transactions, each applied once");
     println!("rounds of the queues: {:?}", load.queue_rounds());
 }
