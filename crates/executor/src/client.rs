@@ -28,7 +28,8 @@ pub fn call_within(
     node: &dyn Gateway,
     request: &CallRequest,
 ) -> impl Future<Output = Result<CallReply, Failure>> + use<> {
-    let may_take_items = request.takes_items() || request.has_script();
+    let has_reader = request.reply_space != Some(CallRequest::NO_READER);
+    let may_take_items = has_reader && (request.takes_items() || request.has_script());
     let body = requests::call(RoutedCall { may_take_items, ..routed(request) }).send(node, timeout);
     async move { reply_of(body.await?) }
 }

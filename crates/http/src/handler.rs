@@ -11,7 +11,6 @@ use flotilla_api::{ErrorCode, Problem};
 use flotilla_gateway::poll_on_behalf_of;
 use flotilla_listener::access::REFUSALS_MAX;
 use flotilla_listener::audit::AuditLine;
-use flotilla_protocol::recipient::Recipient;
 use flotilla_types::Outcome;
 use http_body_util::Either;
 use hyper::StatusCode;
@@ -19,7 +18,6 @@ use hyper::body::Incoming;
 use hyper::http::request::Parts;
 use std::pin::pin;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::time::Instant;
 
 /// Serves a request that hyper has parsed.
@@ -132,7 +130,6 @@ async fn execute(
         return responding.await;
     }
     let node = request.gateway();
-    let presence = &request.connection.presence;
-    presence.note_input(node.now());
-    poll_on_behalf_of(&*node, Some(Recipient::Client(Arc::clone(presence))), responding).await
+    request.connection.presence.note_input(node.now());
+    poll_on_behalf_of(&*node, Some(request.recipient()), responding).await
 }

@@ -15,6 +15,7 @@ use flotilla_api::http::{Query, decode_key_in, parse_if_match, parse_if_none_mat
 use flotilla_api::{ErrorCode, Problem};
 use flotilla_gateway::{Gateway, PendingResult, RequestPermit, TypedRequest};
 use flotilla_protocol::access::TokenHash;
+use flotilla_protocol::recipient::Recipient;
 use flotilla_types::{Condition, Feature, Key, Permit, RequestId, Space};
 use hyper::Method;
 use hyper::header::{
@@ -100,7 +101,7 @@ impl<'a> HttpRequest<'a> {
         if let Some((name, token)) = caller.as_ref().and_then(|caller| caller.user.as_ref())
             && server.backend.is_old_token(*token)
         {
-            server.options.old_tokens.note_use(name);
+            server.options.old_tokens.note_use(name, 1);
         }
         check_access(route, &query, caller.as_deref())?;
         let timeout = query.timeout()?;
@@ -187,6 +188,10 @@ impl<'a> HttpRequest<'a> {
 
     pub(super) fn gateway(&self) -> Rc<dyn Gateway> {
         self.server.backend.gateway()
+    }
+
+    pub(super) fn recipient(&self) -> Recipient {
+        Recipient::Client(self.connection.presence.clone())
     }
 
     /// The end of a wait for memory. It leaves the node time to execute the request.

@@ -19,14 +19,15 @@ struct Uses {
 }
 
 impl OldTokenUses {
-    pub fn note_use(&self, user: &str) {
+    /// An open connection uses its token without requests.
+    pub fn note_use(&self, user: &str, requests: u64) {
         let last = Instant::now();
         let mut all = self.lock();
         if let Some(uses) = all.get_mut(user) {
-            *uses = Uses { count: uses.count + 1, last };
+            *uses = Uses { count: uses.count + requests, last };
         } else {
             all.retain(|_, uses| uses.last.elapsed() < KEPT_TIME);
-            all.insert(user.to_owned(), Uses { count: 1, last });
+            all.insert(user.to_owned(), Uses { count: requests, last });
         }
     }
 
@@ -38,7 +39,7 @@ impl OldTokenUses {
             exposition.sample(&Sample { labels: &[("user", user)], ..sample });
         }
         for (user, uses) in &*all {
-            let help = "Time since the last request with a replaced token.";
+            let help = "Time since a request or a Redis connection last used a replaced token.";
             let sample = Sample::gauge(
                 "flotilla_old_token_idle_seconds",
                 help,

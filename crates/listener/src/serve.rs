@@ -69,8 +69,8 @@ pub struct Tasks {
     serving: JoinSet<u64>,
     by_client: BTreeMap<u64, AbortHandle>,
     surplus: JoinSet<()>,
-    /// Oldest first.
-    surplus_order: VecDeque<AbortHandle>,
+    /// With the ids of their clients, oldest first.
+    surplus_order: VecDeque<(u64, AbortHandle)>,
 }
 
 impl Accepted {
@@ -138,6 +138,8 @@ impl Tasks {
     pub fn close(&mut self, id: u64) {
         if let Some(task) = self.by_client.remove(&id) {
             task.abort();
+        } else if let Some((_, task)) = self.surplus_order.iter().find(|(own, _)| *own == id) {
+            task.abort();
         }
     }
 
@@ -161,11 +163,12 @@ impl Tasks {
     ) {
         let Some((socket, from)) = accepted.adopt() else { return };
         while self.surplus.try_join_next().is_some() {}
-        self.surplus_order.retain(|task| !task.is_finished());
+        self.surplus_order.retain(|(_, task)| !task.is_finished());
+        let id = client.id();
         let task = self.surplus.spawn_local(Rc::clone(service).serve_surplus(socket, from, client));
-        self.surplus_order.push_back(task);
+        self.surplus_order.push_back((id, task));
         if self.surplus_order.len() > SURPLUS_MAX
-            && let Some(oldest) = self.surplus_order.pop_front()
+            && let Some((_, oldest)) = self.surplus_order.pop_front()
         {
             // In a burst of connections, each must run before it is replaced.
             tokio::task::yield_now().await;

@@ -35,8 +35,8 @@ pub struct Presence {
 #[derive(Clone, Debug)]
 pub enum Recipient {
     Client(Arc<Presence>),
-    /// The client of a pop. From this time on, a closed side counts as a departure even without a
-    /// fault, because the item would reach no worker.
+    /// The client of a pop. Giving up counts as a departure even without a fault, because the item
+    /// would reach no worker. From this time on, so does any closed side.
     Worker(Arc<Presence>, Instant),
     /// The clients of calls that share a commit. It must stop if any of them has left.
     Several(Arc<[Recipient]>),
@@ -80,11 +80,22 @@ impl Presence {
 
 impl Recipient {
     /// `None` without any client.
-    pub fn of_all<'a>(all: impl Iterator<Item = &'a Recipient> + Clone) -> Option<Recipient> {
-        let mut clients = all.clone();
+    pub fn of_all(mut clients: impl Iterator<Item = Recipient>) -> Option<Recipient> {
         match (clients.next()?, clients.next()) {
-            (only, None) => Some(only.clone()),
-            _ => Some(Recipient::Several(all.cloned().collect())),
+            (only, None) => Some(only),
+            (first, Some(second)) => {
+                Some(Recipient::Several([first, second].into_iter().chain(clients).collect()))
+            }
+        }
+    }
+
+    /// For a script that may take items. It may be slow, so its time does not count.
+    pub fn as_worker(&self) -> Recipient {
+        match self {
+            Recipient::Client(presence) => {
+                Recipient::Worker(Arc::clone(presence), Instant::from_nanos(u64::MAX))
+            }
+            other => other.clone(),
         }
     }
 

@@ -177,7 +177,7 @@ impl User for Access<'_> {
             }
         }
         if self.has_old_token {
-            self.server.options.old_tokens.note_use(self.name());
+            self.server.options.old_tokens.note_use(self.name(), 1);
         }
         Ok(())
     }
@@ -186,8 +186,8 @@ impl User for Access<'_> {
         self.is_turned_away
     }
 
-    fn has_old_token(&self) -> bool {
-        self.has_old_token
+    fn token(&self) -> Option<TokenHash> {
+        self.token.or(self.client_key)
     }
 
     fn check_scripts(&mut self, audited: &str) -> Result<(), Value> {

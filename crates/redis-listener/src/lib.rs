@@ -52,6 +52,8 @@ use std::time::{Duration, Instant};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
+const SWEEPS_PER_TOKEN_CHECK: u32 = 8;
+
 /// The state that the servers of all threads share.
 pub struct RedisShared {
     /// HOST:PORT.
@@ -205,6 +207,9 @@ impl Service for RedisServer {
     fn sweep(&self, tasks: &mut Tasks) {
         self.sweeps.set(self.sweeps.get() + 1);
         self.rate.update(&self.metrics);
+        if self.sweeps.get().is_multiple_of(SWEEPS_PER_TOKEN_CHECK) && self.node.has_old_tokens() {
+            self.shared.tools.clients.find_old_tokens(&self.node, &self.options.old_tokens);
+        }
         activity::close_stalled(self, tasks);
     }
 

@@ -11,7 +11,7 @@ use tokio::time::timeout;
 const SILENCE_MAX: Duration = Duration::from_millis(500);
 const CONNECTION_TIME_MAX: Duration = Duration::from_secs(60);
 /// `redis-cli` begins with `COMMAND`.
-const COMMANDS: [&str; 5] = ["client", "command", "config", "info", "slowlog"];
+const COMMANDS: [&str; 5] = ["client", "command", "config", "hello", "slowlog"];
 
 pub(super) async fn serve(
     options: &ListenerOptions,
@@ -25,9 +25,9 @@ pub(super) async fn serve(
     }
 }
 
-/// Whether an administrator may send the command. Without credentials, every application is one,
-/// and its `PING` must not find the connection usable.
+/// Whether an administrator may send the command. Applications can be administrators too, and all
+/// are without credentials. Their checks by `PING` or `INFO` must not find the connection usable.
 pub(super) fn allows(command: &str, has_credentials: bool) -> bool {
     let name = command.split_once('|').map_or(command, |(container, _)| container);
-    COMMANDS.contains(&name) || name == "hello" || (name == "ping" && has_credentials)
+    COMMANDS.contains(&name) || (name == "info" && has_credentials)
 }

@@ -35,8 +35,11 @@ impl Session<'_> {
                     return Accepted { parsed, invocation: Invocation { command, words } };
                 }
                 Err(error) => {
-                    self.tools.note_rejection(&words);
-                    self.has_ended |= self.user.is_turned_away();
+                    if self.user.is_turned_away() {
+                        self.has_ended = true;
+                    } else {
+                        self.tools.note_rejection(&words);
+                    }
                     (words.swap_remove(0), error)
                 }
             },

@@ -7,6 +7,7 @@ use flotilla_commands::{
     Caller, ClientCommand, Command, Credentials, LocalStore, OperatorCommand, ServerCommand,
 };
 use flotilla_gateway::{Gateway, Pending};
+use flotilla_protocol::access::TokenHash;
 use flotilla_types::{Rights, Space};
 use futures_util::future::LocalBoxFuture;
 use std::io;
@@ -105,9 +106,9 @@ pub trait User {
         false
     }
 
-    /// Whether the token of the connection was replaced, and will soon stop working.
-    fn has_old_token(&self) -> bool {
-        false
+    /// The token or the key that the connection has logged in with.
+    fn token(&self) -> Option<TokenHash> {
+        None
     }
 
     fn name(&self) -> &str {
@@ -202,6 +203,6 @@ pub struct Status {
     /// Channels, patterns and shard channels.
     pub subscriptions: [usize; 3],
     pub is_blocked: bool,
-    pub has_old_token: bool,
+    pub token: Option<TokenHash>,
     pub tracking: Option<TrackingStatus>,
 }

@@ -82,16 +82,17 @@ impl Service {
         }
     }
 
-    /// A reply of any size fits while half of the pool is free. So the memory has room for that
-    /// half and the largest reply. If one slow client holds such a reply, smaller ones get the rest.
     pub(crate) fn has_room_for_reply(&self, bytes: impl FnOnce() -> usize) -> bool {
-        let unread = self.unread();
-        if !unread.is_crowded() {
-            return true;
-        }
+        !self.unread().is_crowded()
+            || bytes() <= CROWDED_REPLY_BYTES_MAX.max(self.crowded_reply_share())
+    }
+
+    /// A reply of any size fits while half of the pool is free. So the memory has room for that
+    /// half and the largest reply. While slow clients hold a part of it, others share the rest.
+    fn crowded_reply_share(&self) -> usize {
         let largest = self.settings().returned_bytes_max.max(self.settings().value_bytes_max);
-        let left = (unread.bytes_max() / 2 + largest).saturating_sub(unread.used());
-        bytes() <= CROWDED_REPLY_BYTES_MAX.max(left / CROWDED_REPLY_DIVISOR)
+        let unread = self.unread();
+        (unread.bytes_max() / 2 + largest).saturating_sub(unread.used()) / CROWDED_REPLY_DIVISOR
     }
 
     pub(crate) fn submit<T>(&self, typed: TypedRequest<T>) -> Result<PendingResult<T>, Failure> {
@@ -111,7 +112,8 @@ impl Service {
 
     /// A transaction can ask for many long lists, and does not wait until the client reads them.
     pub fn admit_reply(&self, reply: Value) -> Result<Value, Value> {
-        if self.unread().has_space(reply_bytes(&reply)) {
+        let bytes = reply_bytes(&reply);
+        if self.unread().has_space(bytes) || bytes <= self.crowded_reply_share() {
             Ok(reply)
         } else {
             Err(self.failure_reply(Failure::too_many_unread()))
@@ -133,12 +135,10 @@ impl Service {
             _ => 0,
         };
         let bytes: usize = results.iter().map(length).sum();
-        // Other transactions get their values meanwhile, so this one must leave them room.
-        if bytes > CROWDED_REPLY_BYTES_MAX
-            && !self.has_room_for_reply(|| CROWDED_REPLY_DIVISOR * bytes)
-        {
+        if !self.has_room_for_reply(|| bytes) {
             return Err(Failure::too_many_unread());
         }
+        let _space = self.unread().charge(bytes);
         self.submit(typed)?.await
     }
 

@@ -184,7 +184,7 @@ impl<'a> Session<'a> {
             subscriptions: [Channel, Pattern, ShardChannel]
                 .map(|kind| self.subscriptions.count(kind)),
             is_blocked: false,
-            has_old_token: self.user.has_old_token(),
+            token: self.user.token(),
             tracking: self.tracking.status(),
         }
     }

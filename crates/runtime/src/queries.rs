@@ -56,6 +56,10 @@ impl NodeHandle {
         self.copy().old_tokens.contains(&token.0)
     }
 
+    pub fn has_old_tokens(&self) -> bool {
+        !self.copy().old_tokens.is_empty()
+    }
+
     /// Whether unknown credentials may be valid.
     pub fn may_lack_users(&self) -> bool {
         self.with_node(|node| node.view().may_lack_users())

@@ -33,6 +33,7 @@ pub(crate) struct Reactor {
     pub(crate) recipient: RefCell<Option<Recipient>>,
 }
 
+#[expect(clippy::large_enum_variant, reason = "most outputs are requests")]
 pub(crate) enum Output {
     Request(Request, Duration, Option<Recipient>, Rc<Promise<Reply>>),
     Answer(u64, Result<Bytes, Failure>),

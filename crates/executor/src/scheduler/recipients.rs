@@ -1,13 +1,14 @@
 //! The calls of clients that have given up (decision 97).
 //!
 //! Such a call takes no items, and a read gives way when time is short. Other writes still run,
-//! because their client may have closed only its side. After a fault, the node refuses their commit.
+//! because their client may have closed only its side. After a fault, the node refuses them.
 
 use super::batch::{CommitBatch, Member};
 use super::{PendingCall, Scheduler};
 use flotilla_commands::CallRequest;
 use flotilla_protocol::recipient::{ClientState, Recipient};
-use flotilla_protocol::request::Failure;
+use flotilla_protocol::request::{Failure, FailureReason};
+use flotilla_types::{Feature, IdMap, Key};
 use std::sync::Arc;
 
 impl PendingCall {
@@ -33,7 +34,17 @@ impl PendingCall {
 
 impl CommitBatch {
     pub(super) fn recipient(&self) -> Option<Recipient> {
-        Recipient::of_all(self.members.iter().filter_map(|member| member.call.recipient.as_ref()))
+        let of_call = |call: &PendingCall| {
+            let may_take = self.commit.takes_data
+                && call.has_reader()
+                && (call.request.has_script() || call.request.takes_items());
+            call.recipient.as_ref().map(if may_take {
+                Recipient::as_worker
+            } else {
+                Recipient::clone
+            })
+        };
+        Recipient::of_all(self.members.iter().filter_map(|member| of_call(&member.call)))
     }
 
     /// Whether a client has given up since the run of its call, which may have taken items.
@@ -43,6 +54,21 @@ impl CommitBatch {
 }
 
 impl Scheduler {
+    /// Until leaders refuse late writes, nothing stops the commit of a script without a key once it
+    /// waits in a link. So reads of these keys, one in each shard, must wait there instead.
+    pub(super) fn keys_to_probe(&self, batch: &CommitBatch) -> Vec<Key> {
+        let needs_probe = batch.commit.takes_data
+            && !batch.is_local
+            && !self.host.allows(Feature::Departures)
+            && batch.members.iter().any(|one| one.call.request.routing_key().is_none());
+        if !needs_probe {
+            return Vec::new();
+        }
+        let slots = self.host.slots();
+        let by_shard = batch.commit.keys.iter().map(|key| (slots.shard_of(key), key));
+        by_shard.collect::<IdMap<_, _>>().into_values().cloned().collect()
+    }
+
     /// Nothing of the batch was applied. The next pass knows which of its clients are gone.
     pub(super) fn repeat_after_departure(&mut self, batch: Box<CommitBatch>) {
         for Member { call, .. } in self.end_batch(batch) {
@@ -55,7 +81,9 @@ impl Scheduler {
     pub(super) fn shed_unwanted_reads(&mut self, harmless: Option<&CallRequest>) {
         let is_read = |call: &PendingCall| {
             call.request.commands.iter().all(|one| one.command.is_read_only())
-                || harmless.is_some_and(|ran| ran.words().eq(call.request.words()))
+                || harmless.is_some_and(|ran| {
+                    ran.space == call.request.space && ran.words().eq(call.request.words())
+                })
         };
         let now = self.host.now();
         let unwanted =
@@ -64,7 +92,9 @@ impl Scheduler {
             return;
         };
         for call in unwanted {
-            self.answer(call, Err(Failure::client_left()));
+            // This error does not stop the later writes of a client that still reads.
+            let detail = "the node is busy, and this connection was closed while its read waited";
+            self.answer(call, Err(Failure::not_applied(FailureReason::Overloaded, detail)));
         }
         // In the order of arrival, each read would start just before its client gives up, and the
         // retries would never end. So reads of about that age let the newer ones pass.

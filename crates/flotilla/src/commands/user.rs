@@ -226,7 +226,7 @@ fn list(users: &Vec<Value>) -> Result<(), CommandError> {
         let old_token = user["old_token_ends_ms"].as_u64().map_or_else(String::new, |end| {
             let left =
                 Duration::from_millis(end).saturating_sub(UNIX_EPOCH.elapsed().unwrap_or_default());
-            format!("; its old token ends in {}", HumanDuration(left))
+            format!("; earlier tokens work for up to {}", HumanDuration(left))
         });
         print_line(&format!("{name}{login}: {rights}{scope}{old_token}"))?;
     }

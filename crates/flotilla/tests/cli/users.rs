@@ -160,17 +160,16 @@ fn old_token_shows_its_end_and_its_clients() {
     let mut pool = crate::redis::Redis::at(cluster.redis_address());
     pool.run(&format!("AUTH {}", old.trim()));
     assert_eq!(cluster.run(&["user", "rotate", "shop"]).0, 0);
-    assert!(cluster.succeed(&["user", "list"]).contains("its old token ends in "));
+    assert!(cluster.succeed(&["user", "list"]).contains("earlier tokens work for up to "));
     let is_reported = || cluster.run(&["doctor"]).1.contains("an old token of shop was used");
-    assert!(!is_reported());
+    wait_for("a warning about the idle connection", || is_reported().then_some(()));
     assert!(format!("{:?}", pool.run("CLIENT INFO")).contains(" old-token=1"));
-    assert!(is_reported());
     cluster.run(&["get", "k", "--token", old.trim()]);
     let metrics = super::block_on(cluster.nodes.client().get("/metrics")).expect("metrics");
     assert!(
         String::from_utf8_lossy(&metrics).contains("old_token_requests_total{user=\"shop\"} 2\n")
     );
     assert_eq!(cluster.run(&["user", "rotate", "shop", "--now"]).0, 0);
-    assert!(!cluster.succeed(&["user", "list"]).contains("old token"));
+    assert!(!cluster.succeed(&["user", "list"]).contains("earlier tokens"));
     assert!(format!("{:?}", pool.try_run("GET k")).contains("was replaced or revoked"));
 }

@@ -39,12 +39,15 @@ fn requests_of_clients_that_came_and_left_during_a_freeze_change_nothing() {
     let long_pipeline = "SET k v\r\n".repeat(3_000);
     let writes = ["SET k v", "MSETNX k v", "HSET k f v", "FLUSHALL", &long_pipeline];
     let mut sockets = Vec::from_iter(pops.iter().chain(&writes).map(|line| send(&node, line)));
-    // The second request is not plain, so hyper serves it.
-    for path in ["/v1/kv/k", "/v1/kv/k?ttl=1h"] {
+    // Only the first request is plain. A batch runs its operations in other tasks.
+    let batch = r#"{"ops":[{"put":{"key":"k","value":"v"}}]}"#;
+    for (line, body) in
+        [("PUT /v1/kv/k", "v"), ("PUT /v1/kv/k?ttl=1h", "v"), ("POST /v1/batch", batch)]
+    {
         let mut socket = TcpStream::connect(node.http).expect("it listens");
         socket.set_read_timeout(Some(WAIT_MAX)).expect("a socket");
-        write!(socket, "PUT {path} HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1\r\n\r\nv")
-            .expect("sent");
+        let headers = format!("Host: localhost\r\nContent-Length: {}", body.len());
+        write!(socket, "{line} HTTP/1.1\r\n{headers}\r\n\r\n{body}").expect("sent");
         sockets.push(socket);
     }
     for socket in &sockets {

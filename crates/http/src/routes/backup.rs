@@ -246,6 +246,7 @@ impl Upload {
             let Some(piece) = body.read_piece(request.connection, now_ms).await? else {
                 return Ok(None);
             };
+            request.connection.presence.note_input(request.gateway().now());
             server.metrics.count_bytes_in(piece.len() as u64);
             self.buffered_bytes += piece.len();
             // The reader keeps its largest buffer.

@@ -52,6 +52,11 @@ pub(super) async fn metrics(request: &HttpRequest<'_>) -> Response {
         "1 if clients on the network may connect without TLS.",
         u64::from(server.options.has_plain_network_listener),
     ));
+    exposition.sample(&Sample::gauge(
+        "flotilla_connections_free",
+        "Further connections of clients that this node would accept.",
+        server.options.connections_max.saturating_sub(server.admission.connections()) as u64,
+    ));
     write_settings(&mut exposition, server);
     server.options.old_tokens.write_metrics(&mut exposition);
     if server.backend.starting().is_none() {

@@ -182,6 +182,7 @@ mod tests {
                     .filter(|name| !headers.contains(name))
                     .map(|name| name.trim_start_matches("watched_").trim_start_matches("item_"))
                     .map(|name| name.trim_start_matches("archive_").trim_start_matches("database_"))
+                    .map(|name| name.trim_start_matches("replicas_"))
                     .collect();
                 let taken: BTreeSet<&str> = route(method, &path)
                     .parameters()

@@ -310,6 +310,10 @@ pub(super) fn summary(
         0 if !shards.unknown.is_empty() => "the state of some shards is not known yet".to_owned(),
         0 if nodes == 1 && level != HealthLevel::Ok => "this is the only node".to_owned(),
         0 if level != HealthLevel::Ok => "cannot lose another node".to_owned(),
+        0 if evidence.replicas_desired == 1 && nodes >= 3 => {
+            "each key has only one copy; failover needs `flotilla cluster set-replicas 3`"
+                .to_owned()
+        }
         0 if evidence.replicas_desired == 1 => {
             "each key has only one copy; failover needs three nodes and `flotilla cluster \
              set-replicas 3`"

@@ -193,7 +193,7 @@ impl Node {
                     may_write,
                     ..Waiter::new(ReplyTo::Local(reply_id), expires)
                 };
-                if cx.is_paused() && request.is_write() {
+                if waiter.is_paused(cx) && request.is_write() {
                     let latest_start = now.instant + (expires - now.instant) / 2;
                     self.held.push(HeldRequest { latest_start, waiter, request });
                 } else {

@@ -110,7 +110,7 @@ impl Node {
 
     pub(super) fn release_held(&mut self) {
         let is_due = |held: &mut HeldRequest| {
-            !self.cx.is_paused() || held.latest_start <= self.cx.now.instant
+            !held.waiter.is_paused(&self.cx) || held.latest_start <= self.cx.now.instant
         };
         let due: Vec<_> = self.held.extract_if(.., is_due).collect();
         for HeldRequest { waiter, request, .. } in due {

@@ -81,7 +81,14 @@ impl Calls {
 
     pub(super) fn give_up_abandoned(&mut self, cx: &Context, turn: &mut Turn) {
         self.running.retain(|_, Running { waiter, has_receipt, .. }| {
-            let Some(failure) = early_answer(waiter, *has_receipt, cx) else { return true };
+            // No session ends a call without a key. Once it is dismissed, no commit of it begins.
+            let is_dismissed = || {
+                waiter.ticket.is_none() && waiter.has_given_up() && waiter.dismiss_if_abandoned(cx)
+            };
+            let unknown = || Failure { outcome: Outcome::Unknown, ..Failure::client_left() };
+            let answer =
+                early_answer(waiter, *has_receipt, cx).or_else(|| is_dismissed().then(unknown));
+            let Some(failure) = answer else { return true };
             turn.answer(waiter.to, Reply::Failed(failure));
             false
         });

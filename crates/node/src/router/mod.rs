@@ -165,7 +165,7 @@ impl Router {
             return turn.moved(waiter, request, 0);
         }
         if waiter.dismiss_if_abandoned(cx) {
-            return turn.answer(waiter.to, Reply::Failed(Failure::client_left()));
+            return unanswered::refuse(&waiter, &request, Failure::client_left(), turn);
         }
         // One lookup for all the steps below.
         let found = local.replica_of(group);
@@ -195,8 +195,9 @@ impl Router {
         }
     }
 
-    fn park(&mut self, group: GroupId, waiter: Waiter, request: Request, not_before: Instant) {
-        let waiter = Waiter { was_held_up: true, ..waiter };
+    fn park(&mut self, group: GroupId, mut waiter: Waiter, request: Request, not_before: Instant) {
+        // A pause for a full link is no fault.
+        waiter.was_held_up |= not_before == Instant::ZERO;
         self.parked.entry(group).or_default().push(Parked { waiter, request, not_before });
     }
 
@@ -316,8 +317,9 @@ impl Router {
                     .filter(|replica| replica.is_initialized)
                     .and_then(|replica| replica.leader);
                 let is_found = successor.is_some_and(|node| node != from && cx.is_reachable(node));
-                if is_found && !waiter.is_of_peer() {
-                    waiter.was_held_up = true;
+                waiter.was_held_up = true;
+                waiter.was_interrupted = true;
+                if is_found && !self.cut_off.contains_key(&group) && !waiter.is_of_peer() {
                     self.route(waiter, request, local, cx, turn)
                 } else {
                     self.park_or_refuse(group, waiter, request, not_before, turn)
@@ -360,6 +362,8 @@ impl Router {
                     self.handle_inquiry_answer(group, id, leader.unwrap_or(from), &reply, cx);
                 } else if let ReplyTo::Peer { node, id } = waiter.to {
                     turn.send(node, PeerMessage::Reply { id, reply, leader: Some(from) });
+                } else if let Reply::Failed(failure) = reply {
+                    unanswered::refuse(&waiter, &request, failure, turn);
                 } else {
                     turn.answer(waiter.to, reply);
                 }
@@ -400,7 +404,9 @@ impl Router {
                 Router::refuse_as_not_leader(node, id, group, local, cx, turn)
             }
             // The new leader is known by the end of the turn.
-            _ => self.park(group, waiter, request, Instant::ZERO),
+            _ => {
+                self.park(group, Waiter { was_interrupted: true, ..waiter }, request, Instant::ZERO)
+            }
         }
     }
 

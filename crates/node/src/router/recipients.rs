@@ -32,7 +32,7 @@ impl Router {
                 None
             };
             if request.call().is_some()
-                && waiter.recipient.as_ref().map(Recipient::state) >= Some(ClientState::GaveUp)
+                && waiter.has_given_up()
                 && cx.control.allows(Feature::Departures)
                 && !std::mem::replace(is_departure_reported, true)
             {

@@ -5,6 +5,7 @@ use crate::fixtures::{SHARD, at, context, members};
 use crate::turn::effect::Effects;
 use crate::turn::event::ReplyId;
 use crate::turn::{LocalReplica, ScanPartRequest};
+use flotilla_protocol::admin::{AdminAction, AdminRequest};
 use flotilla_protocol::keyspace::SlotMap;
 use flotilla_protocol::scan::{PageFill, ScanPart, ScanRequest};
 use flotilla_protocol::transaction::{Part, Prepare, ShardWrite, TransactionId};
@@ -406,4 +407,16 @@ fn voter_with_a_former_leader_asks_through_a_relay_before_it_campaigns() {
     });
     let next = test.route(2, get(), 0);
     assert!(matches!(next[..], [(NodeId(2), Forward { may_relay: true, .. })]), "{next:?}");
+}
+
+#[test]
+fn operator_request_that_a_leader_may_have_applied_ends_as_unknown() {
+    let mut test = TestRouter::new(None);
+    test.replicas.insert(GroupId::CONTROL, follower_of(2));
+    let action = AdminAction::DeleteUser { name: "shop".to_owned() };
+    let request = Request::Admin(AdminRequest { action, dry_run: false, token: None });
+    assert_eq!(test.route(1, request, 0).len(), 1);
+    test.call(0, |router, _, cx, turn| router.handle_link_down(NodeId(2), cx, turn));
+    let replies = test.call(60, |router, _, cx, turn| router.expire(cx, turn)).replies;
+    assert!(matches!(replies[..], [(_, Reply::Failed(Failure { outcome: Outcome::Unknown, .. }))]));
 }

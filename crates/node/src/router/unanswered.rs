@@ -2,11 +2,11 @@
 //! out.
 
 use super::{FORMER_LEADER_TIME, Forwarded, Local, Parked, Router};
-use crate::turn::effect::ReplyTo;
+use crate::turn::effect::{ReplyTo, Waiter};
 use crate::turn::{Context, Turn};
 use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
 use flotilla_types::failure_detection::ELECTION_TIME_MAX;
-use flotilla_types::{Instant, NodeId, planted_bug};
+use flotilla_types::{Instant, NodeId, Outcome, planted_bug};
 use std::time::Duration;
 
 /// A prepare that met a full link has no leader if it is not sent within this time after its pause.
@@ -47,6 +47,7 @@ impl Router {
     fn stop_waiting(&mut self, sent: Forwarded, failure: Failure, cx: &Context, turn: &mut Turn) {
         let Forwarded { waiter, group, request, .. } = sent;
         if may_send_again(&request, cx) {
+            let waiter = Waiter { was_interrupted: true, ..waiter };
             self.park_or_refuse(group, waiter, request, Instant::ZERO, turn);
         } else {
             turn.answer(waiter.to, Reply::Failed(failure));
@@ -131,10 +132,10 @@ impl Router {
         };
         for (group, parked) in &mut self.parked {
             for late in parked.extract_if(.., is_over) {
-                turn.answer(late.waiter.to, Reply::Failed(Failure::no_leader(*group)));
+                refuse(&late.waiter, &late.request, Failure::no_leader(*group), turn);
             }
             for left in parked.extract_if(.., |one| one.waiter.dismiss_if_abandoned(cx)) {
-                turn.answer(left.waiter.to, Reply::Failed(Failure::client_left()));
+                refuse(&left.waiter, &left.request, Failure::client_left(), turn);
             }
         }
         self.parked.retain(|_, parked| !parked.is_empty());
@@ -165,6 +166,15 @@ impl Router {
         let deadlines = self.forwarded.values().map(|sent| sent.waiter.expires);
         self.next_expiry = deadlines.min().unwrap_or(now);
     }
+}
+
+/// Ends a request that is not in flight. That of an operator is repeated without a ticket, so an
+/// earlier attempt may have been applied.
+pub(super) fn refuse(waiter: &Waiter, request: &Request, mut failure: Failure, turn: &mut Turn) {
+    if waiter.was_interrupted && matches!(request, Request::Admin(admin) if !admin.dry_run) {
+        failure.outcome = Outcome::Unknown;
+    }
+    turn.answer(waiter.to, Reply::Failed(failure));
 }
 
 /// Whether a request that may have arrived is safe to repeat.

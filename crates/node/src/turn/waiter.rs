@@ -27,8 +27,10 @@ pub(crate) struct Waiter {
     pub(crate) recipient: Option<Recipient>,
     /// Whether the client's request may change something.
     pub(crate) may_write: bool,
-    /// The request has waited for a leader or was sent back, so later ones can overtake it.
+    /// The request has met a change of its leader or a stalled link, so later ones can overtake it.
     pub(crate) was_held_up: bool,
+    /// A leader has had the request, and has not answered it.
+    pub(crate) was_interrupted: bool,
     /// How often the request has arrived too late at another node.
     pub(crate) late_arrivals: u8,
 }
@@ -43,6 +45,7 @@ impl Waiter {
             recipient: None,
             may_write: false,
             was_held_up: false,
+            was_interrupted: false,
             late_arrivals: 0,
         }
     }
@@ -54,6 +57,17 @@ impl Waiter {
 
     pub(crate) fn is_of_peer(&self) -> bool {
         matches!(self.to, ReplyTo::Peer { .. })
+    }
+
+    /// Whether a new write must wait: for a backup, or until the connections of a process that has
+    /// just woken have looked at their sockets again.
+    pub(crate) fn is_paused(&self, cx: &Context) -> bool {
+        let has_just_woken = || cx.woke_at().is_some_and(|at| cx.now.instant < at + TRUSTED_TIME);
+        cx.is_paused() || (self.recipient.is_some() && has_just_woken())
+    }
+
+    pub(crate) fn has_given_up(&self) -> bool {
+        self.recipient.as_ref().map(Recipient::state) >= Some(ClientState::GaveUp)
     }
 
     /// Whether the request must not be sent, and an attempt in flight must be cancelled.
@@ -108,7 +122,7 @@ impl Waiter {
         match client.state() {
             ClientState::Open => false,
             ClientState::Left => true,
-            ClientState::GaveUp if self.was_held_up => true,
+            ClientState::GaveUp if self.was_held_up || trusted_until.is_some() => true,
             ClientState::Closed | ClientState::GaveUp => {
                 trusted_until.is_some_and(|end| cx.now.instant >= end)
                     || self.has_met_fault(client.waits_since(), cx)

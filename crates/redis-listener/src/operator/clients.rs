@@ -7,6 +7,8 @@ use flotilla_api::redis::{OUTCOME_UNKNOWN, Protocol, Value};
 use flotilla_commands::{ClientAction, ClientFilter, ClientQuery, ClientType, Command};
 use flotilla_gateway::{Gateway, requests};
 use flotilla_listener::clients::Client;
+use flotilla_listener::old_tokens::OldTokenUses;
+use flotilla_protocol::access::TokenHash;
 use flotilla_protocol::call::{Answers, Question, Topic};
 use flotilla_protocol::request::Failure;
 use flotilla_redis::sentinel::Sentinel;
@@ -81,6 +83,7 @@ pub(crate) struct Details {
     pub(super) is_monitor: bool,
     /// It may lag by one sweep.
     pub(super) last_active: Option<Instant>,
+    old_token: Option<TokenHash>,
 }
 
 /// A list leaves out the nodes that do not answer. The other actions report them.
@@ -221,6 +224,17 @@ impl Clients {
         }
     }
 
+    /// Subscribers, blocked workers and idle pools send no command that would show their token.
+    pub(crate) fn find_old_tokens(&self, node: &NodeHandle, uses: &OldTokenUses) {
+        for entry in lock(&self.0).values() {
+            let mut details = lock(&entry.details);
+            details.old_token = details.status.token.filter(|token| node.is_old_token(*token));
+            if details.old_token.is_some() {
+                uses.note_use(details.user_name(), 0);
+            }
+        }
+    }
+
     fn answer(&self, query: &ClientQuery, blocked: &Blocked) -> Value {
         let mut entries: Vec<_> = lock(&self.0).values().cloned().collect();
         entries.retain(|entry| entry.matches(query));
@@ -324,7 +338,11 @@ impl Entry {
         let multi = status.queued.map_or(-1, |count| count as i64);
         let user = details.user_name();
         let protocol = status.protocol as u8;
-        let old_token = if status.has_old_token { " old-token=1" } else { "" };
+        let old_token = if details.old_token.is_some() && details.old_token == status.token {
+            " old-token=1"
+        } else {
+            ""
+        };
         let unread = details.messages.as_ref().map(UnreadProbe::measure).unwrap_or_default();
         let buffers = self.buffers.fields(*multi_bytes, unread);
         format!(

@@ -189,6 +189,9 @@ async fn metrics_of_cluster(directory: &Path) -> BTreeMap<String, Family> {
         first.ask_until(200, "POST", &format!("/v1/backup?role={role}&name=a&{times}"), "").await;
     }
     assert_eq!(first.ask("GET", "/v1/kv/absent", "").await.0, 404);
+    let old_token = format!("Authorization: Bearer {}", first.create_user("shop").await);
+    first.ask_until(200, "POST", "/v1/users/shop/rotate", "").await;
+    first.send("PUT", "/v1/kv/w/k", &[&old_token], "").await;
     let is_complete = |text: &str| {
         text.contains("flotilla_link_up{peer=\"n2\"} 1")
             && text.contains("flotilla_certificate_")

@@ -142,7 +142,7 @@ fn deleted_user_passes_the_element_on() {
         assert_eq!(workers[0].reply().await, "+OK");
         server.ask_until(200, "DELETE", "/v1/users/shop", "").await;
         Client::open(address).await.expect("RPUSH rw/k a -> :1").await;
-        assert!(workers[0].reply().await.starts_with("-NOPERM"));
+        assert!(workers[0].reply().await.starts_with("-NOAUTH"));
         assert_eq!(workers[1].reply().await, "*2 $4 rw/k $1 a");
         server.stop().await;
     });

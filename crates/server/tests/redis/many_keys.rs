@@ -87,11 +87,11 @@ fn watch_without_memory_is_refused_before_it_runs() {
         let mut first = Client::open(address).await;
         first.expect(&format!("{} -> +OK", watch(5_000))).await;
         let mut second = Client::open(address).await;
-        let refusal = second.ask(&watch(500)).await;
+        let refusal = second.ask(&watch(5_000)).await;
         assert!(refusal.starts_with("-TRYAGAIN") && refusal.contains("--request-bytes-max"));
         second.expect("SET k v -> +OK\nMULTI -> +OK\nEXEC -> -EXECABORT").await;
         first.expect("MULTI -> +OK\nEXEC -> *0").await;
-        second.expect(&format!("{} -> +OK", watch(500))).await;
+        second.expect(&format!("{} -> +OK", watch(5_000))).await;
         server.stop().await;
     });
 }

@@ -178,12 +178,14 @@ fn administrators_reach_a_node_whose_places_are_taken() {
         let refusal = "-ERR max number of clients reached\nPING -> closed";
         for script in [
             format!("GET k -> {refusal}"),
+            format!("INFO -> {refusal}"),
             format!("AUTH {token} -> +OK\nCLIENT LIST -> {refusal}"),
         ] {
             Client::open(redis_of(&server)).await.expect(&script).await;
         }
         assert_eq!(server.ask("GET", "/v1/kv/k", "").await.0, 503);
         assert_eq!(server.ask("GET", "/v1/cluster", "").await.0, 200);
+        assert!(server.ask("GET", "/metrics", "").await.1.contains("_connections_free 0\n"));
         assert_eq!(server.ask("DELETE", "/v1/users/shop", "").await.0, 200);
         let mut sentinel = Client::open(sentinel_of(&server)).await;
         sentinel.ask_until(ASK, "127.0.0.1").await;

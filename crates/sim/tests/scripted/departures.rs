@@ -8,7 +8,6 @@ use flotilla_sim::calls::clients::{Client, words};
 use flotilla_sim::calls::{Calls, ONE_WRITER, ORDER_FORMS};
 use flotilla_sim::injection::Ending;
 use flotilla_sim::machine::network::HostNumber;
-use flotilla_sim::scenario::Scenario;
 use flotilla_sim::trace::Lines;
 use flotilla_sim::world::{Load, World};
 use flotilla_types::PlantedFault;
@@ -31,7 +30,9 @@ enum Fault {
 }
 
 fn start(hosts: usize, plant: Option<PlantedFault>) -> World {
-    let mut world = World::new(1, Scenario { plant, ..quiet(hosts, 6) }, Lines::Dropped);
+    let mut scenario = quiet(hosts, 6);
+    scenario.node.fault = plant;
+    let mut world = World::new(1, scenario, Lines::Dropped);
     world.healed = true;
     world.load = Load::Nothing;
     let calls = Calls::default();
@@ -121,6 +122,25 @@ fn checker_finds_writes_that_outlive_their_clients() {
     }
 }
 
+/// The thread of a connection may run only after the node's loop, when both wake up.
+#[test]
+fn write_that_was_read_before_a_pause_waits_for_news_of_its_client() {
+    let mut world = start(1, None);
+    let end = world.now + seconds(2);
+    world.hosts[0].paused_until = end;
+    world.run_until(end + Duration::from_millis(1));
+    finish(&mut world, 0, seconds(5), async |client| {
+        let mut connection = client.open();
+        let socket = connection.state();
+        let close = async {
+            client.port.sleep(Duration::from_millis(50)).await;
+            socket.close();
+        };
+        assert!(join(connection.ask("SET k pending"), close).await.0.is_err());
+        assert_eq!(client.open().ask("EXISTS k").await, Ok(Value::Integer(0)));
+    });
+}
+
 #[test]
 fn pops_of_connections_that_the_node_has_closed_take_nothing() {
     for pop in ["BRPOP % 0", "BRPOP empty % 0", "EVAL return(redis.call('RPOP','%')) 0"] {
@@ -175,6 +195,40 @@ fn closed_side_alone_stops_no_write() {
     }
 }
 
+/// Each script waits behind the commit of another one, and its client closes its side meanwhile.
+#[test]
+fn waiting_scripts_of_closed_sides_keep_their_place_and_take_nothing() {
+    for (command, length) in [("'RPOP',KEYS[1]", 2), ("'RPUSH',KEYS[1],1", 5)] {
+        let mut world = start(3, None);
+        for host in &mut world.hosts {
+            host.sickness.syncs = Duration::from_millis(400);
+        }
+        world.add_client(0, async |client| drop(client.open().ask("RPUSH q job").await));
+        world.add_client(1, async |client| {
+            client.port.sleep(Duration::from_millis(200)).await;
+            client.open().ask("RPUSH q last").await.expect("no fault");
+        });
+        run_for(&mut world, Duration::from_millis(20));
+        for host in 0..3 {
+            world.add_client(host, async move |client| {
+                let mut connection = client.open();
+                let socket = connection.state();
+                let close = async {
+                    client.port.sleep(Duration::from_millis(150)).await;
+                    socket.close();
+                };
+                let script = format!("EVAL return(redis.call({command})) 1 q");
+                drop(join(connection.ask(&script), close).await);
+            });
+        }
+        run_for(&mut world, seconds(10));
+        finish(&mut world, 0, seconds(5), async move |client| {
+            assert_eq!(client.open().ask("LLEN q").await, Ok(Value::Integer(length)), "{command}");
+            assert_eq!(client.open().ask("LINDEX q -1").await, Ok(Value::bulk("last")));
+        });
+    }
+}
+
 #[test]
 fn commands_for_a_shard_without_a_quorum_end_with_their_clients() {
     let mut world = start(3, None);
@@ -185,9 +239,7 @@ fn commands_for_a_shard_without_a_quorum_end_with_their_clients() {
     run_for(&mut world, seconds(10));
     let reads =
         ["GET a", "GET a; GET b", "MGET a b", "HGET a f", "WATCH a", "SCAN 0", "KEYS *", "DBSIZE"];
-    for form in
-        reads.into_iter().chain(["PUBLISH a b", "FLUSHALL"]).chain(ORDER_FORMS.into_iter().take(4))
-    {
+    for form in reads.into_iter().chain(["PUBLISH a b", "FLUSHALL"]).chain(ORDER_FORMS) {
         finish(&mut world, survivor, seconds(30), async move |client| {
             let mut connection = client.open();
             let socket = connection.state();

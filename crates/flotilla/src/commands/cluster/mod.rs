@@ -43,6 +43,8 @@ enum ClusterCommand {
     /// List the shards with their slots, size, load, leaders and replicas.
     Shards(ShowArgs),
     /// List the keys with the most load in the last seconds.
+    #[command(after_help = "LOAD is requests per second, where a write counts as four.
+SHARE is the key's part of the load of its shard.")]
     HotKeys(ShowArgs),
     /// Show the shard and the nodes of a key.
     Locate(locate::LocateArgs),

@@ -2,9 +2,9 @@
 
 use super::task::{TaskArgs, plan_text};
 use crate::commands::{CommandError, print_json, print_line, print_text};
-use anyhow::Context;
+use anyhow::{Context, anyhow};
 use clap::Args;
-use flotilla_client::{Method, Response};
+use flotilla_client::{Method, Request, Response};
 use flotilla_console::output::warn;
 use flotilla_console::question::{can_ask, confirm};
 use flotilla_protocol::admin::{REPLICA_COUNTS, ReplicasTask};
@@ -26,13 +26,16 @@ pub(super) struct SetReplicasArgs {
 
 fn parse_count(text: &str) -> Result<u32, &'static str> {
     let count = text.parse().ok().filter(|count| REPLICA_COUNTS.contains(count));
-    count.ok_or("expected 1, 3, 5 or 7; an even number does not survive more failures")
+    count.ok_or("expected 1, 3, 5 or 7")
 }
 
 impl SetReplicasArgs {
     pub(super) async fn run(self) -> Result<(), CommandError> {
         let force = self.yes || self.ask_if_lower().await?;
-        let parameters = format!("count={}&force={force}", self.count);
+        let TaskArgs { dry_run, no_wait, .. } = self.task;
+        let target = format!("{PATH}?count={}&force={force}&dry_run={dry_run}", self.count);
+        let mut response =
+            self.task.target.send_with_retries(&Request::new(Method::POST, target)).await?;
         let bar = self.task.progress_bar("{bar:40} {pos}/{len} groups");
         let mut printed = BTreeSet::new();
         let mut show = |response: &Response| {
@@ -44,20 +47,34 @@ impl SetReplicasArgs {
             bar.set_length(total);
             bar.set_position(total - task.groups_left);
         };
-        let response =
-            self.task.repeat_until_interrupted(Method::POST, PATH, &parameters, &mut show).await;
-        bar.finish_and_clear();
-        let response = response?.context(
-            "interrupted: the cluster continues; run the command again to see the progress",
-        )?;
+        if response.status == 202 && !dry_run && !no_wait {
+            // Repeating the request itself would undo the later choice of another operator.
+            let poll = format!("count={}&dry_run=true", self.count);
+            let last =
+                self.task.repeat_until_interrupted(Method::POST, PATH, &poll, &mut show).await;
+            bar.finish_and_clear();
+            response = last?.context(
+                "interrupted: the cluster continues; run the command again to see the progress",
+            )?;
+        }
+        let task: ReplicasTask =
+            serde_json::from_slice(&response.body).context("invalid response")?;
+        if task.plan.is_some() && !dry_run {
+            return Err(anyhow!("another command has changed the number of replicas again").into());
+        }
         if self.task.json {
             return print_json(&response.body);
         }
+        bar.finish_and_clear();
         show(&response);
-        let task: ReplicasTask =
-            serde_json::from_slice(&response.body).context("invalid response")?;
         match task.plan {
-            Some(plan) => print_text(&plan_text(&plan)),
+            Some(plan) => {
+                let lost = plan.iter().map(|one| one.from.len().saturating_sub(one.to.len()));
+                if let count @ 1.. = lost.sum::<usize>() {
+                    print_line(&format!("replicas that would be deleted: {count}"))?;
+                }
+                print_text(&plan_text(&plan))
+            }
             None => print_line(&summary(&task)),
         }
     }

@@ -94,24 +94,35 @@ pub(super) fn warnings(facts: &Facts) -> Vec<Finding> {
         .into_iter()
         .flatten()
         .chain(facts.status.health.critical_zones.iter().map(|zone| critical_zone(zone)))
-        .chain(single_copies(facts))
+        .chain(few_copies(facts))
         .chain(settings::warnings(facts))
         .chain(databases::warnings(facts))
         .chain(slow_nodes::warnings(&facts.status))
         .collect()
 }
 
-fn single_copies(facts: &Facts) -> Option<Finding> {
-    (facts.status.replicas_desired == 1 && facts.status.members().count() > 1).then(|| Finding {
-        check: "replicas",
-        text: "each key has only one copy, so the loss of any disk loses keys".to_owned(),
-        fix: Some("run `flotilla cluster set-replicas 3`".to_owned()),
-    })
+fn few_copies(facts: &Facts) -> Option<Finding> {
+    let (nodes, wanted) = (facts.status.members().count(), facts.status.replicas_desired as usize);
+    let text = match (nodes, wanted) {
+        (2.., 1) => {
+            "the cluster is set to one replica, so the loss of any disk loses keys".to_owned()
+        }
+        (2, _) => "with two nodes, the loss of one disk can lose acknowledged writes".to_owned(),
+        (3.., _) if nodes < wanted => {
+            format!("shards have at most {nodes} of their {wanted} replicas")
+        }
+        _ => return None,
+    };
+    let fix = match wanted {
+        1 => "run `flotilla cluster set-replicas 3`".to_owned(),
+        _ => format!("start nodes with --join until there are {wanted}"),
+    };
+    Some(Finding { check: "replicas", text, fix: Some(fix) })
 }
 
 fn critical_zone(zone: &str) -> Finding {
     let text = format!("the loss of zone {zone} would stop shards or the control group");
-    let fix = "keep nodes running in at least three zones, and let rebalancing spread the replicas";
+    let fix = "use at least three replicas and three zones, and let rebalancing spread them";
     Finding { check: "zones", text, fix: Some(fix.to_owned()) }
 }
 

@@ -37,6 +37,7 @@ pub(super) fn warnings(facts: &Facts) -> Vec<Finding> {
         .chain(lone_listeners(facts))
         .chain(outdated_tokens(facts))
         .chain(old_tokens_in_use(facts))
+        .chain(full_nodes(facts))
         .collect()
 }
 
@@ -136,7 +137,19 @@ fn old_tokens_in_use(facts: &Facts) -> impl Iterator<Item = Finding> {
         text: format!("an old token of {user} was used in the last {OLD_TOKEN_MINUTES} minutes"),
         fix: Some(
             "give its clients the new token, and let them reconnect; `flotilla user list` shows \
-             the time left, and CLIENT LIST marks them with old-token=1"
+             whether the old one still works, and CLIENT LIST marks it with old-token=1"
+                .to_owned(),
+        ),
+    })
+}
+
+fn full_nodes(facts: &Facts) -> impl Iterator<Item = Finding> {
+    let is_full = |node: &NodeFacts| node.metrics.get("flotilla_connections_free") == Some(&0.0);
+    facts.responses().filter(move |(_, node)| is_full(node)).map(|(name, _)| Finding {
+        check: "listeners",
+        text: format!("{name} refuses new clients, because all its connections are in use"),
+        fix: Some(
+            "close leaked ones with CLIENT LIST and CLIENT KILL, or raise --http-connections-max"
                 .to_owned(),
         ),
     })

@@ -17,12 +17,14 @@ use crate::response::{Response, problem_of};
 use bytes::Bytes;
 use flotilla_api::http::{BatchOp, BatchResult, batch_response, parse_batch};
 use flotilla_api::{ErrorCode, Problem};
-use flotilla_gateway::{Gateway, RequestPermit, TypedRequest, requests};
+use flotilla_gateway::{Gateway, RequestPermit, TypedRequest, poll_on_behalf_of, requests};
 use flotilla_protocol::access::KeyAccess;
+use flotilla_protocol::recipient::Recipient;
 use flotilla_protocol::request::{Failure, FailureReason};
 use flotilla_types::{Change, Key, Mutation, MutationResult, Outcome, Permit, RequestId};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::rc::Rc;
 use std::time::Instant;
 use tokio::sync::Semaphore;
@@ -36,6 +38,7 @@ const CHAINS_MAX: usize = 1_024;
 struct Batch {
     node: Rc<dyn Gateway>,
     caller: Rc<Caller>,
+    recipient: Recipient,
     /// Each operation takes over its bytes.
     permit: RefCell<RequestPermit>,
     deadline: Instant,
@@ -91,6 +94,7 @@ pub(super) async fn batch(
     let batch = Batch {
         node: request.gateway(),
         caller,
+        recipient: request.recipient(),
         permit,
         deadline,
         id,
@@ -119,10 +123,7 @@ async fn run(batch: Batch, ops: Vec<BatchOp>) -> Vec<BatchResult> {
         while running.len() < CHAINS_MAX
             && let Some(job) = jobs.pop_front()
         {
-            match job {
-                Job::Chain(chain) => running.spawn_local(batch.clone().run_chain(chain)),
-                Job::Gets(gets) => running.spawn_local(batch.clone().get_together(gets)),
-            };
+            running.spawn_local(batch.clone().run_job(job));
         }
         match running.join_next().await {
             Some(Ok(JobEnd::Results(done))) => {
@@ -155,6 +156,17 @@ fn chains_of(ops: Vec<BatchOp>) -> Vec<Chain> {
 }
 
 impl Batch {
+    /// A task does not inherit the recipient of its request.
+    async fn run_job(self: Rc<Self>, job: Job) -> JobEnd {
+        let work = pin!(async {
+            match job {
+                Job::Chain(chain) => self.clone().run_chain(chain).await,
+                Job::Gets(gets) => self.clone().get_together(gets).await,
+            }
+        });
+        poll_on_behalf_of(&*self.node, Some(self.recipient.clone()), work).await
+    }
+
     async fn run_chain(self: Rc<Self>, chain: Chain) -> JobEnd {
         let mut done = Vec::with_capacity(chain.len());
         let mut stopped_by: Option<ErrorCode> = None;

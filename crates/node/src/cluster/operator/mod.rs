@@ -166,6 +166,7 @@ impl OperatorRequests {
             let detail = "the control group's leader changed: repeat the request, which is safe";
             let failure = match proposed {
                 Some(_) if place == 0 => Failure::unknown(FailureReason::NoQuorum, detail),
+                _ if waiter.was_interrupted => Failure::unknown(FailureReason::NoQuorum, detail),
                 _ => Failure::not_applied(FailureReason::NoQuorum, detail),
             };
             turn.answer(waiter.to, Reply::Failed(failure));

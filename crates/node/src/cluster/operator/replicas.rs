@@ -4,7 +4,7 @@ use super::review::{Decision, Refused, Review, progress, refusal};
 use crate::cluster::plan_limits;
 use flotilla_control::{ControlCommand, ControlState, GroupRecord, preview};
 use flotilla_protocol::admin::{REPLICA_COUNTS, ReplicasTask};
-use flotilla_types::{GroupId, NodeId};
+use flotilla_types::{GroupId, Member, NodeId};
 use std::num::NonZeroU32;
 
 impl Review<'_> {
@@ -20,8 +20,8 @@ impl Review<'_> {
         }
         if count < present && !may_lower {
             return Err(refusal(format!(
-                "going from {present} replicas to {count} deletes copies, so the cluster survives \
-                 fewer failures: confirm with --yes, or with force=true over HTTP"
+                "going from {present} replicas to {count} deletes any further copies, and with \
+                 them their failover: confirm with --yes, or with force=true over HTTP"
             )));
         }
         let changed = ControlState { replicas_desired: count, ..self.cx.control.clone() };
@@ -35,7 +35,12 @@ impl Review<'_> {
             .members()
             .filter(|(id, record)| control.is_active(*id) && record.weight().weight > 0);
         let nodes: Vec<NodeId> = takers.map(|(id, _)| id).collect();
-        let possible = nodes.len().min(count as usize);
+        // The planner does not wait for a node that went down before it got replicas.
+        let takes_part = |node: &&NodeId| {
+            self.observed.is_up(**node)
+                || control.groups.values().any(|record| record.desired_on(**node).is_some())
+        };
+        let possible = nodes.iter().filter(takes_part).count().min(count as usize);
         let is_left = |(group, record): &(&GroupId, &GroupRecord)| {
             !self.has_replicas(**group, record, possible)
         };
@@ -54,7 +59,13 @@ impl Review<'_> {
                 ));
             } else if self.observed.full.contains(&node) {
                 warnings.push(format!("shards may wait for {name}, whose disk is full: add space"));
+            } else if self.observed.degraded.contains(&node) {
+                warnings.push(format!("shards may wait for {name}, which is slow"));
             }
+        }
+        if groups_left > 0 && !(self.observed.damaged.is_empty() && self.observed.unsure.is_empty())
+        {
+            warnings.push("shards wait for repairs: see `flotilla cluster status`".to_owned());
         }
         ReplicasTask {
             replicas_wanted: count,
@@ -65,14 +76,17 @@ impl Review<'_> {
         }
     }
 
-    /// Whether the leader of the group reports so many members. The control group may have more.
+    /// Whether its leader reports so many complete copies. The control group may have more.
     fn has_replicas(&self, group: GroupId, record: &GroupRecord, count: usize) -> bool {
-        let Some(report) = self.observed.groups.get(&group) else { return false };
+        let Some(report) = self.observed.live_report(group) else { return false };
         let has_count = match group {
             // It gets no learner beside an odd number of voters.
             GroupId::CONTROL => record.voters.len() + 1 >= count,
             _ => record.desired().count() == count,
         };
-        has_count && record.is_reached_by(&report.membership)
+        let is_complete = |member: &Member| {
+            self.observed.is_intact(group, member) && !report.lagging.contains(&member.replica)
+        };
+        has_count && record.desired().all(is_complete) && record.is_reached_by(&report.membership)
     }
 }

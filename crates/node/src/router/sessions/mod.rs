@@ -160,8 +160,9 @@ impl Sessions {
         let last_try = write.began + (write.client.expires - write.began) * 3 / 4;
         // A prepare must not wait, because its transaction blocks keys of other shards.
         let may_wait = next_try < last_try && write.request.prepare().is_none();
-        let is_temporary = matches!(failure.reason, NoQuorum | NotLeader | Timeout)
-            || failure.cause() == Some(Cause::FullSessions);
+        let lacks_leader = matches!(failure.reason, NoQuorum | NotLeader | Timeout);
+        write.client.was_held_up |= lacks_leader;
+        let is_temporary = lacks_leader || failure.cause() == Some(Cause::FullSessions);
         match failure.reason {
             Moved(released) => turn.moved(write.client, write.request, released),
             _ if is_temporary && may_wait => {
@@ -175,7 +176,7 @@ impl Sessions {
     fn handle_settled(&mut self, group: GroupId, settled: Settled, cx: &Context, turn: &mut Turn) {
         for (number, settlement) in settled.attempts {
             let session = self.by_group.get_mut(&group).expect("it has sent the step");
-            let Some(write) = session.close(number, 0, cx.now.instant) else { continue };
+            let Some(mut write) = session.close(number, 0, cx.now.instant) else { continue };
             let forgotten = || Reply::Failed(Failure::result_forgotten());
             let reply = match settlement {
                 Settlement::Applied(reply) => {
@@ -191,6 +192,7 @@ impl Sessions {
                     Reply::Failed(Failure::leader_changed())
                 }
                 Settlement::Cancelled => {
+                    write.client.was_held_up = true;
                     self.send_again(write, cx, turn);
                     continue;
                 }
@@ -199,12 +201,11 @@ impl Sessions {
         }
     }
 
-    fn send_again(&mut self, mut write: Box<Write>, cx: &Context, turn: &mut Turn) {
+    fn send_again(&mut self, write: Box<Write>, cx: &Context, turn: &mut Turn) {
         if write.client.expires <= cx.now.instant + ATTEMPT_TIME_MIN {
             return turn.answer(write.client.to, Reply::Failed(Failure::interrupted()));
         }
         turn.stats.writes_resent += 1;
-        write.client.was_held_up = true;
         let request = write.request.clone();
         let waiter = self.open(write, cx);
         turn.follow_ups.push(FollowUp::Send { waiter, request });

@@ -313,6 +313,10 @@ impl WaitingRequests {
         cx: &Context,
         turn: &mut Turn,
     ) -> Verdict {
+        if matches!(&entry.waiting, Waiting::Request(waiter, _) if waiter.dismiss_if_abandoned(cx))
+        {
+            return Verdict::Refuse(Failure::client_left());
+        }
         self.yield_reservation(entry, shard, cx, turn);
         let Entry { number, waiting, until, blocker, awaited } = entry;
         let Some(obstacle) = self.find_obstacle(waiting, *number, blocker, shard, cx) else {
