@@ -17,6 +17,7 @@ allowDegradedUpgrade: false
 # How long a deleted pod keeps running if a majority needs its node.
 stopWaitSeconds: 86400
 # These two apply only to a new cluster. With 5 replicas of each shard, it can lose 2 nodes.
+# After `flotilla cluster set-replicas`, enter that number here: the check of upgrades uses it.
 shards: 6
 replicasPerShard: 3
 
