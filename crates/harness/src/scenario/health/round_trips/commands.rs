@@ -165,7 +165,7 @@ fn repeat(count: usize, text: &str) -> String {
 }
 
 /// Semicolons separate the commands, and `#` becomes the round.
-fn encode(commands: &str, round: usize) -> Vec<Vec<u8>> {
+pub(super) fn encode(commands: &str, round: usize) -> Vec<Vec<u8>> {
     let commands = commands.replace('#', &round.to_string());
     let encode = |command: &str| encode_command(&Vec::from_iter(command.split_whitespace()));
     commands.split_terminator(';').map(encode).collect()

@@ -3,12 +3,14 @@
 //! The nodes see a round trip (R) and a sync (S) of 1 ms each, and C = R + S is one commit. Their
 //! time passes `--slowdown` times more slowly than ours, so CPU time adds little to a count.
 
+mod busy_keys;
 mod commands;
 mod queues;
 
 use super::run_cases;
 use super::site::Site;
 use crate::networks::router::Shape;
+use crate::node_client::metric;
 use crate::options::RunContext;
 use crate::preferred;
 use crate::redis_client::RedisClient;
@@ -37,6 +39,8 @@ enum Load {
     Commands,
     Pipelines,
     HotKeys,
+    BusyKeys,
+    BullMqBursts,
     BullMq,
     BullMqWithTag,
     Celery,
@@ -53,6 +57,8 @@ const CASES: &[(&str, (Load, Leaders))] = &[
     ("commands", (Load::Commands, Leaders::Spread)),
     ("pipelines", (Load::Pipelines, Leaders::Spread)),
     ("hot-keys", (Load::HotKeys, Leaders::Spread)),
+    ("busy-keys", (Load::BusyKeys, Leaders::Spread)),
+    ("bullmq-bursts", (Load::BullMqBursts, Leaders::Spread)),
     ("celery", (Load::Celery, Leaders::Spread)),
     ("bullmq-tag", (Load::BullMqWithTag, Leaders::Spread)),
     ("commands-preferred", (Load::Commands, Leaders::Preferred)),
@@ -87,6 +93,8 @@ async fn run_case(
         Load::Commands => commands::count_single(&bench, report).await?,
         Load::Pipelines => commands::count_pipelines(&bench, report).await?,
         Load::HotKeys => commands::count_hot_keys(&bench, report).await?,
+        Load::BusyKeys => busy_keys::count(&bench, report).await?,
+        Load::BullMqBursts => queues::count_bursts(&bench, report).await?,
         Load::BullMq => {
             let targets = bench.target([0.42, 1.9, 20.0, 1.5], [0.6, 3.0, 25.0, 2.8]);
             queues::count_bullmq(&bench, "bull", targets, report).await?;
@@ -186,6 +194,16 @@ impl<'a> Bench<'a> {
         }
         addresses.rotate_left(self.spread_leader(key).context("a shard has no leader")?);
         Ok(addresses)
+    }
+
+    /// Without a fault or a slow script, only a deadlock lasts that long.
+    async fn check_reservations(&self, report: &mut Report) -> anyhow::Result<()> {
+        let mut expired = 0;
+        for address in self.site.cluster.addresses() {
+            expired += metric(address, "flotilla_reservations_expired_total").await?;
+        }
+        report.require(expired == 0, format!("{expired} reservations have expired"));
+        Ok(())
     }
 
     /// Locates keys, because the status of the cluster may wait for slow timers.

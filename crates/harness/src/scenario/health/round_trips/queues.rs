@@ -29,6 +29,25 @@ pub(super) async fn count_bullmq(
     Ok(())
 }
 
+/// Each burst has a new queue, so no node knows its keys.
+pub(super) async fn count_bursts(bench: &Bench<'_>, report: &mut Report) -> anyhow::Result<()> {
+    let rounds = bench.context.options.rounds;
+    let program = format!("queues/bullmq_bursts.js {rounds} {}", bench.commit().as_millis());
+    let mut app = start(bench, &program, "bull").await?;
+    for (index, (workers, steady_rate)) in [(10, 2.1), (100, 21.0)].into_iter().enumerate() {
+        let mut worst = f64::INFINITY;
+        for round in 1..=rounds {
+            worst = worst.min(read_line(bench, &mut app, index * rounds + round).await?.parse()?);
+        }
+        report.ratio(
+            &format!("the worst burst of {workers} workers, jobs per C"),
+            worst,
+            steady_rate / 2.0..,
+        );
+    }
+    bench.check_reservations(report).await
+}
+
 pub(super) async fn count_celery(bench: &Bench<'_>, report: &mut Report) -> anyhow::Result<()> {
     let mut app = start(bench, "queues/celery_steps.py", "celery").await?;
     let last = CELERY_WARM_UP_JOBS + CELERY_COUNTED_JOBS;
