@@ -11,7 +11,7 @@ use std::borrow::Borrow;
 use std::time::Duration;
 
 /// A script needs over 6 s of CPU time to reach its limit, and a busy machine takes longer. The
-/// queue for a locked key must outlast a slow leader (decision 95).
+/// queue for a locked key must outlast a slow leader (decision 98).
 const LONG_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Sends the call at once, not when the future is polled.
@@ -29,7 +29,7 @@ pub fn call_within(
     request: &CallRequest,
 ) -> impl Future<Output = Result<CallReply, Failure>> + use<> {
     let has_reader = request.reply_space != Some(CallRequest::NO_READER);
-    let may_take_items = has_reader && (request.takes_items() || request.has_script());
+    let may_take_items = has_reader && request.may_take_items();
     let body = requests::call(RoutedCall { may_take_items, ..routed(request) }).send(node, timeout);
     async move { reply_of(body.await?) }
 }
@@ -40,7 +40,8 @@ pub fn request_of(request: &CallRequest) -> TypedRequest<Bytes> {
 
 fn routed(request: &CallRequest) -> RoutedCall {
     let call = RoutedCall::new(request.routing_key(), !request.is_read_only(), request.encode());
-    RoutedCall { has_receipt: request.receipt.is_some(), ..call }
+    let ticket_key = if request.is_guest() { request.ticket_key() } else { None };
+    RoutedCall { ticket_key, has_receipt: request.receipt.is_some(), ..call }
 }
 
 pub fn timeout_of(node: &dyn Gateway, request: &CallRequest) -> Duration {

@@ -51,4 +51,9 @@ impl CallPermit {
         self.permit = if grows { pool.reserve(bytes) } else { Some(pool.charge(bytes)) };
         if self.permit.is_some() { Ok(()) } else { Err(Failure::executor_is_full()) }
     }
+
+    /// Space beside its own, for a short time. It leaves half of the pool to calls that need it.
+    pub(crate) fn reserve_more(&self, bytes: usize) -> Option<Permit> {
+        self.pools.large.reserve(bytes).filter(|_| !self.pools.large.is_crowded())
+    }
 }

@@ -14,7 +14,8 @@ use flotilla_commands::{
 };
 use flotilla_gateway::requests::Row;
 use flotilla_gateway::{Gateway, requests};
-use flotilla_protocol::request::{Failure, FailureReason};
+use flotilla_protocol::call::Privileges;
+use flotilla_protocol::request::{Cause, Failure, FailureReason};
 use flotilla_types::{Instant, Key, Stored};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -46,7 +47,7 @@ struct Snapshot<'a> {
 }
 
 /// Like [`call`], for a request that [only reads](CallRequest::is_read_only). It uses an executor
-/// if the read is large, needs undeclared keys, or finds that a page has changed.
+/// if the read is large, needs undeclared keys, or finds that its keys or pages change.
 ///
 /// `local_store` must not wait for the disk.
 pub async fn read(
@@ -66,8 +67,10 @@ pub async fn read(
     }
     keys.sort_unstable();
     keys.dedup();
-    let heads = match fetch::rows_at_once(node, &keys, deadline).await {
-        Err(failure) if is_too_large(&failure) => return call(node, request).await,
+    let heads = match fetch::read_with(Privileges::TRY, node, &keys, deadline).await {
+        Err(failure) if is_too_large(&failure) || failure.cause() == Some(Cause::KeysInUse) => {
+            return call(node, request).await;
+        }
         heads => heads?,
     };
     let head_bytes: usize = heads.iter().flatten().map(|head| head.value.len()).sum();

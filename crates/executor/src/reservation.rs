@@ -1,104 +1,172 @@
-//! Keeps other writers away from contended keys until a commit
-//! (docs/decisions/0049-routing-and-reservations.md).
+//! Keeps other writers away from busy keys until a commit (docs/internals/busy-keys.md).
 //!
 //! A reservation is only a hint. It may lack some keys or end early, and its rows are not
 //! confirmed by a quorum. The commit needs all its checks.
 
+use crate::fetch::{Fetched, by_shard};
 use flotilla_gateway::requests::LimitedRows;
-use flotilla_gateway::{Gateway, Pending, requests};
-use flotilla_protocol::call::{Privileges, RESERVATION_TIME, ReservationId};
-use flotilla_protocol::request::Failure;
-use flotilla_types::{
-    Feature, IdMap, IdSet, Instant, Key, OperationResult, ShardId, Transaction, TransactionResult,
-    planted_bug,
+use flotilla_gateway::{Gateway, Pending, on_behalf_of, requests};
+use flotilla_protocol::age::Age;
+use flotilla_protocol::call::{
+    Privileges, RENEWAL_INTERVAL, RENEWED_TIME_MAX, RESERVATION_TIME, ReservationId,
 };
+use flotilla_protocol::home::{Home, HomeOfKeys, KeyHash};
+use flotilla_protocol::request::{Cause, Failure, FailureReason, LARGE_REQUEST_BYTES};
+use flotilla_types::{
+    Feature, IdMap, IdSet, Instant, Key, ShardId, Transaction, TransactionResult, planted_bug,
+};
+use futures_util::TryStreamExt;
+use futures_util::stream::FuturesUnordered;
+use std::cell::Cell;
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
 /// A shard with more bytes of values reserves its keys, but returns no rows.
 const VALUE_BYTES_MAX: u32 = 256 << 10;
-
-/// A slow call renews its reservation this often, and for this long.
-/// The writes that wait for it must not time out.
-const RENEWAL_INTERVAL: Duration = Duration::from_millis(250);
-const RENEWED_TIME_MAX: Duration = Duration::from_secs(5);
-/// Long enough for the reservation of a dead holder to end.
-const OPTIONAL_WAIT_MAX: Duration = Duration::from_secs(2);
+/// Before the try that follows, if a shard has too many reservations.
+const OVERLOAD_PAUSE: Duration = Duration::from_millis(30);
+/// Further keys of a shard get no home.
+const OFFERED_KEYS_MAX: usize = 512;
 
 /// Dropping it releases the keys.
 pub(crate) struct Reservation {
     node: Rc<dyn Gateway>,
     id: ReservationId,
-    /// The shards that may have granted it.
-    shards: IdSet<ShardId>,
-    /// Its renewals end with it.
-    life: Rc<()>,
-    since: Instant,
+    /// The shards that may have it.
+    shards: IdMap<ShardId, Vec<Key>>,
+    /// Its renewals end then, or with it.
+    renewed_until: Rc<Cell<Instant>>,
+}
+
+/// What the leaders have answered.
+#[derive(Default)]
+pub(crate) struct Grant {
+    pub(crate) rows: Fetched,
+    /// The keys of shards whose values were too large.
+    pub(crate) unread: Vec<Key>,
+    /// The latest of their clocks.
+    pub(crate) clock: Age,
+    pub(crate) homes: Vec<HomeOfKeys>,
+}
+
+impl Grant {
+    fn add(&mut self, keys: &[Key], rows: LimitedRows) {
+        let LimitedRows::Read(results) = rows else { return self.unread.extend_from_slice(keys) };
+        self.rows.add_all(keys, results);
+    }
 }
 
 impl Reservation {
-    /// Reserves the keys, and returns the rows of those that their leaders could read. It stops at
-    /// the first shard that refuses. `id` is random. Only the `needed` shards get the whole
-    /// timeout.
+    /// `id` is random.
+    pub(crate) fn new(node: Rc<dyn Gateway>, id: u64, keys: &BTreeSet<Key>) -> Reservation {
+        let shards = by_shard(&*node, keys);
+        Reservation { node, id: ReservationId(id), shards, renewed_until: Rc::default() }
+    }
+
+    pub(crate) fn extend_renewals(&self) {
+        self.renewed_until.set(self.node.now() + RENEWED_TIME_MAX);
+    }
+
+    /// If a shard refuses, it releases the others.
     pub(crate) async fn acquire(
-        node: Rc<dyn Gateway>,
-        id: u64,
-        keys: Vec<Key>,
-        needed: IdSet<ShardId>,
-        timeout: Duration,
-    ) -> (Reservation, Vec<(Key, OperationResult)>) {
-        let deadline = node.now() + timeout;
-        let shards = in_locking_order(&*node, id, keys);
-        let mut reservation = Reservation {
-            since: node.now(),
-            node,
-            id: ReservationId(id),
-            shards: IdSet::new(),
-            life: Rc::default(),
+        &mut self,
+        age: Age,
+        home: Home,
+        deadline: Instant,
+    ) -> Result<Grant, Failure> {
+        let result = if self.node.allows(Feature::Ages) {
+            self.ask_by_age(age, &home, deadline).await
+        } else {
+            self.ask_in_order(deadline).await
         };
-        let mut rows = Vec::new();
-        let mut renewed_at = reservation.since;
-        for (shard, keys) in shards {
-            reservation.shards.insert(shard);
-            let reserve = requests::reserve(shard, reservation.id, keys.clone(), VALUE_BYTES_MAX);
-            let time = deadline.saturating_since(reservation.node.now());
-            let time = if needed.contains(&shard) { time } else { time.min(OPTIONAL_WAIT_MAX) };
-            match reserve.send(&*reservation.node, time).await {
-                Ok(LimitedRows::Read(results)) => rows.extend(keys.into_iter().zip(results)),
-                Ok(LimitedRows::NeedSpace(_)) => {}
-                Err(_) => break,
+        match &result {
+            Ok(_) => self.extend_renewals(),
+            Err(failure) => {
+                self.release_unless(|_| false);
+                if failure.reason == FailureReason::Overloaded {
+                    self.node.sleep(OVERLOAD_PAUSE).await;
+                }
             }
+        }
+        result
+    }
+
+    async fn ask_by_age(&self, age: Age, home: &Home, deadline: Instant) -> Result<Grant, Failure> {
+        let ask = async |(shard, keys): (&ShardId, &Vec<Key>)| {
+            let hashes = keys.iter().take(OFFERED_KEYS_MAX).map(KeyHash::of).collect();
+            let offer =
+                requests::offer_home(*shard, HomeOfKeys { home: home.clone(), keys: hashes });
+            let known = offer.send(&*self.node, deadline - self.node.now());
+            let rows = self.ask(*shard, Some(age), deadline).await?;
+            Ok::<_, Failure>((*shard, rows, known.await.ok()))
+        };
+        let mut answers = FuturesUnordered::from_iter(self.shards.iter().map(&ask));
+        let mut grant = Grant::default();
+        while let Some((shard, rows, answer)) = answers.try_next().await? {
+            grant.add(&self.shards[&shard], rows);
+            let Some((clock, known)) = answer else { continue };
+            grant.clock = grant.clock.max(clock);
+            grant.homes.push(known);
+        }
+        Ok(grant)
+    }
+
+    /// Before `Feature::Ages`, a holder waits only for higher shards, as transactions do.
+    async fn ask_in_order(&self, deadline: Instant) -> Result<Grant, Failure> {
+        let mut grant = Grant::default();
+        let mut renewed_at = self.node.now();
+        for (shard, keys) in &self.shards {
+            grant.add(keys, self.ask(*shard, None, deadline).await?);
             // At a distance, the first shards would give up before the last one has answered.
-            let now = reservation.node.now();
-            if now >= renewed_at + RESERVATION_TIME {
-                // Its time in a queue does not count. Earlier shards were not renewed meanwhile.
-                reservation.since = now;
-            }
-            if now >= renewed_at + RENEWAL_INTERVAL && now < reservation.since + RENEWED_TIME_MAX {
-                renewed_at = now;
-                renew(&*reservation.node, reservation.id, &reservation.shards);
+            if self.node.now() >= renewed_at + RENEWAL_INTERVAL {
+                renewed_at = self.node.now();
+                renew(&*self.node, self.id, self.shards.keys());
             }
         }
-        (reservation, rows)
+        Ok(grant)
     }
 
-    pub(crate) fn is_renewed(&self) -> bool {
-        Rc::weak_count(&self.life) > 0
+    async fn ask(
+        &self,
+        shard: ShardId,
+        age: Option<Age>,
+        deadline: Instant,
+    ) -> Result<LimitedRows, Failure> {
+        loop {
+            let reserve = requests::reserve(
+                shard,
+                self.id,
+                age,
+                self.shards[&shard].clone(),
+                VALUE_BYTES_MAX,
+            );
+            match reserve.send(&*self.node, deadline - self.node.now()).await {
+                Err(failure)
+                    if failure.cause() == Some(Cause::Displaced) && self.node.now() < deadline => {}
+                result => return result,
+            }
+        }
     }
 
-    /// Keeps the keys reserved during runs that take longer than [`RESERVATION_TIME`].
-    pub(crate) fn renewals(&self) -> impl Future<Output = ()> + use<> {
-        let node = self.node.clone();
-        let id = self.id;
-        let shards = self.shards.clone();
-        let life = Rc::downgrade(&self.life);
-        let end = self.since + RENEWED_TIME_MAX;
-        async move {
-            while life.strong_count() > 0 && node.now() < end {
-                renew(&*node, id, &shards);
+    /// Keeps the keys for longer than [`RESERVATION_TIME`]. `None` if that has begun before.
+    pub(crate) fn renewals(&self) -> Option<impl Future<Output = ()> + use<>> {
+        let is_renewed = Rc::weak_count(&self.renewed_until) > 0;
+        if is_renewed {
+            return None;
+        }
+        let (node, id) = (self.node.clone(), self.id);
+        let shards = Vec::from_iter(self.shards.keys().copied());
+        let until = Rc::downgrade(&self.renewed_until);
+        Some(async move {
+            loop {
                 node.sleep(RENEWAL_INTERVAL).await;
+                let Some(until) = until.upgrade() else { return };
+                if node.now() < until.get() {
+                    renew(&*node, id, shards.iter());
+                }
             }
-        }
+        })
     }
 
     /// Sends the transaction at once, ahead of the writes that wait for the keys.
@@ -109,50 +177,50 @@ impl Reservation {
         timeout: Duration,
     ) -> Pending<Result<TransactionResult, Failure>> {
         let slots = self.node.slots();
-        // A step that reaches the log ends the reservation in its shard.
-        let mut logged = IdSet::new();
-        if !transaction.is_read_only() {
-            logged.extend(transaction.keys().map(|key| slots.shard_of(key)));
+        let mut used = IdSet::from_iter(transaction.keys().map(|key| slots.shard_of(key)));
+        let mut privileges = Privileges { reservation: Some(self.id), ..privileges };
+        let is_write = !transaction.is_read_only();
+        let logged = if is_write { used.clone() } else { IdSet::new() };
+        planted_bug!(self.node, CommitWaitsWithReservation, {
+            privileges.is_try = false;
+            used.extend(self.shards.keys().copied());
+        });
+        self.release_unless(|shard| used.contains(shard));
+        // A commit that waits for a leader must not keep other keys. A large one may travel long.
+        if is_write && transaction.memory_bytes() <= LARGE_REQUEST_BYTES {
+            self.renewed_until.set(Instant::ZERO);
         }
-        let privileges = Privileges { reservation: Some(self.id), ..privileges };
         let request = requests::transact(transaction).with_privileges(privileges);
         let reply = request.send(&*self.node, timeout);
         Box::pin(async move {
             let reply = reply.await;
+            // A step that reaches the log ends the reservation in its shard.
             if reply.is_ok() {
-                self.shards.retain(|shard| !logged.contains(shard));
+                self.shards.retain(|shard, _| !logged.contains(shard));
             }
             drop(self);
             reply
         })
     }
+
+    fn release_unless(&mut self, is_needed: impl Fn(&ShardId) -> bool) {
+        let node = &*self.node;
+        for shard in self.shards.keys().filter(|shard| !is_needed(shard)) {
+            let release = requests::release(*shard, self.id);
+            drop(on_behalf_of(node, None, || release.send(node, RESERVATION_TIME)));
+        }
+        self.shards.retain(|shard, _| is_needed(shard));
+    }
 }
 
 impl Drop for Reservation {
     fn drop(&mut self) {
-        for shard in &self.shards {
-            drop(requests::release(*shard, self.id).send(&*self.node, RESERVATION_TIME));
-        }
+        self.release_unless(|_| false);
     }
 }
 
-fn renew(node: &dyn Gateway, id: ReservationId, shards: &IdSet<ShardId>) {
-    for shard in shards.iter().filter(|_| node.allows(Feature::LongCalls)) {
+fn renew<'a>(node: &dyn Gateway, id: ReservationId, shards: impl Iterator<Item = &'a ShardId>) {
+    for shard in shards.filter(|_| node.allows(Feature::LongCalls)) {
         drop(requests::renew(*shard, id).send(node, RESERVATION_TIME));
     }
-}
-
-/// A holder waits only for higher shards, as transactions do. So there is no deadlock.
-fn in_locking_order(node: &dyn Gateway, id: u64, keys: Vec<Key>) -> Vec<(ShardId, Vec<Key>)> {
-    let slots = node.slots();
-    let mut by_shard: IdMap<ShardId, Vec<Key>> = IdMap::new();
-    for key in keys {
-        by_shard.entry(slots.shard_of(&key)).or_default().push(key);
-    }
-    planted_bug!(node, ReservationsOutOfOrder, {
-        if id.is_multiple_of(2) {
-            return by_shard.into_iter().rev().collect();
-        }
-    });
-    by_shard.into_iter().collect()
 }

@@ -7,8 +7,13 @@ use bytes::Bytes;
 use flotilla_types::{Instant, Key, NodeId, Version, WriteTicket};
 use std::time::Duration;
 
-/// A leader ends a reservation this long after it has granted or renewed it.
+/// A leader ends a reservation this long, plus some round trips, after it has granted or renewed it.
 pub const RESERVATION_TIME: Duration = Duration::from_secs(1);
+/// A holder renews its reservation this often, and for this long. The writes that wait for it must
+/// not time out. A first reservation is renewed only once it has all its keys, so that a wait for
+/// one of them does not keep the others.
+pub const RENEWAL_INTERVAL: Duration = Duration::from_millis(250);
+pub const RENEWED_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// Work for an executor.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
@@ -24,11 +29,22 @@ pub struct RoutedCall {
     /// Whether its reply may contain removed items. Only the client's node knows this.
     #[borsh(skip)]
     pub may_take_items: bool,
+    /// Set if `key` is only a home. The call then has its ticket in the shard of this key, and
+    /// fails instead of waiting for a leader. Only the client's node knows this.
+    #[borsh(skip)]
+    pub ticket_key: Option<Key>,
 }
 
 impl RoutedCall {
     pub fn new(key: Option<Key>, may_write: bool, body: Bytes) -> RoutedCall {
-        RoutedCall { key, may_write, body, has_receipt: false, may_take_items: false }
+        RoutedCall {
+            key,
+            may_write,
+            body,
+            has_receipt: false,
+            may_take_items: false,
+            ticket_key: None,
+        }
     }
 }
 
@@ -106,6 +122,10 @@ pub struct Privileges {
     /// It goes before the writes that wait for this reservation.
     pub reservation: Option<ReservationId>,
     pub relief: Relief,
+    /// Its sender handles busy keys. So the coordinator neither queues it nor reserves for it, and
+    /// fails it with `Cause::KeysInUse` instead.
+    #[borsh(skip)]
+    pub is_try: bool,
 }
 
 /// Why a commit may pass although space is short.
@@ -119,9 +139,19 @@ pub enum Relief {
     Drain,
 }
 
+impl Privileges {
+    pub const TRY: Privileges =
+        Privileges { reservation: None, relief: Relief::None, is_try: true };
+
+    /// Those that concern a leader.
+    pub fn at_shard(self) -> Privileges {
+        Privileges { is_try: false, ..self }
+    }
+}
+
 impl From<ReservationId> for Privileges {
     fn from(id: ReservationId) -> Privileges {
-        Privileges { reservation: Some(id), relief: Relief::None }
+        Privileges { reservation: Some(id), ..Privileges::default() }
     }
 }
 
@@ -143,7 +173,7 @@ mod tests {
     fn requests_keep_their_encoding() {
         let call = RoutedCall::new(Key::new("k").ok(), true, BODY);
         let step = Request::WriteShard(GroupId(2), Arc::new(ShardWrite::Forget(Vec::new())));
-        let removal = Privileges { reservation: None, relief: Relief::Removal };
+        let removal = Privileges { relief: Relief::Removal, ..Privileges::default() };
         let release = Request::ReadShard(GroupId(2), Arc::new(ShardRead::Release(ID)));
         let renew = ShardRead::Renew(ReservationId(7));
         assert_eq!(borsh::to_vec(&renew).unwrap(), b"\x0d\x07\0\0\0\0\0\0\0");

@@ -67,10 +67,16 @@ pub enum Cause {
     FullSessions,
     /// The request has waited in a link. Its node sends it again, unless the client has left.
     ArrivedLate,
+    /// A try has met other work.
+    KeysInUse,
+    /// A reservation has lost its keys before it was answered.
+    Displaced,
+    /// A call that reads the time must run at the leader of its first key.
+    ReadsTime,
 }
 
 impl Cause {
-    const ALL: [Cause; 11] = [
+    const ALL: [Cause; 14] = [
         Cause::UnreadReplies,
         Cause::FullLink,
         Cause::WrongReply,
@@ -82,6 +88,9 @@ impl Cause {
         Cause::FullExecutor,
         Cause::FullSessions,
         Cause::ArrivedLate,
+        Cause::KeysInUse,
+        Cause::Displaced,
+        Cause::ReadsTime,
     ];
 
     /// Between nodes, only this text carries the cause. So it is part of the link format.
@@ -104,6 +113,9 @@ impl Cause {
             Cause::WrongReply => "the node answered a different request: this is a bug",
             Cause::Unsent => "the link to the shard's leader is down or full: try again",
             Cause::ArrivedLate => "the link to the shard's leader has stalled: try again",
+            Cause::KeysInUse => "other requests use the same keys: try again",
+            Cause::Displaced => "an older request has taken the keys: try again",
+            Cause::ReadsTime => "a call that reads the time must run at its first key: try again",
             Cause::ReplyNotKept => "the write was applied, but its large reply was lost",
             Cause::ResultForgotten => "the reply was lost, and the shard no longer has the result",
             Cause::VotesLost => "the transaction has ended, but its results were lost",
@@ -160,6 +172,11 @@ impl Failure {
 
     pub fn client_left() -> Failure {
         Failure::not_applied(FailureReason::Forbidden, Cause::ClientLeft.detail())
+    }
+
+    /// Its sender can repeat it in another way.
+    pub fn busy(cause: Cause) -> Failure {
+        Failure::not_applied(FailureReason::Locked, cause.detail())
     }
 
     /// A change of the leader has left the outcome of a write open.

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | [`request`], [`scan`], [`watch`], [`transaction`], [`restore`] | requests and replies |
 //! | [`call`] | calls for executors, and questions for all nodes |
+//! | [`age`], [`home`] | the order of reservations; where the calls on busy keys meet |
 //! | [`recipient`] | whether the client of a request is still there |
 //! | [`admin`], [`access`] | requests of operators, and rights of users |
 //! | [`message`], [`report`] | messages between nodes |
@@ -13,6 +14,7 @@
 
 pub mod access;
 pub mod admin;
+pub mod age;
 pub mod call;
 pub mod counts;
 pub mod databases;
@@ -21,6 +23,7 @@ mod failure;
 pub mod get_batch;
 pub mod health;
 pub mod heartbeat;
+pub mod home;
 pub mod keyspace;
 pub mod level;
 pub mod message;

@@ -153,10 +153,12 @@ impl Request {
             Request::Transaction(transaction) => Some(transaction),
             Request::WriteShard(_, step) => step.transaction(),
             Request::Privileged(_, request) => request.transaction(),
-            Request::ReadShard(_, read) if let ShardRead::Reserve(_, part) = &**read => {
+            Request::ReadShard(_, read) if let Some((_, part)) = read.reservation() => {
                 Some(&part.transaction)
             }
-            Request::ReadShard(_, read) if let ShardRead::Part { part, .. } = &**read => {
+            Request::ReadShard(_, read)
+                if let ShardRead::Part { part, .. } | ShardRead::Peek(part) = &**read =>
+            {
                 Some(&part.transaction)
             }
             _ => None,
@@ -181,7 +183,7 @@ impl Request {
 
     #[inline]
     pub fn is_reservation(&self) -> bool {
-        matches!(self.shard_read(), Some(ShardRead::Reserve(..)))
+        self.shard_read().and_then(ShardRead::reservation).is_some()
     }
 
     /// Whether it needs `Feature::Calls`.
@@ -209,6 +211,11 @@ impl Request {
     #[inline]
     pub fn call(&self) -> Option<&RoutedCall> {
         if let Request::Call(call) = self { Some(call) } else { None }
+    }
+
+    /// Whether it is a call for a home, which could run elsewhere too.
+    pub fn is_guest(&self) -> bool {
+        self.call().is_some_and(|call| call.ticket_key.is_some())
     }
 
     /// The latest time of its reply.

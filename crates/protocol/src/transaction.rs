@@ -8,15 +8,17 @@ use super::migration::{MigrationStep, Page, PageRequest};
 use super::restore::{RestoreState, RestoreStep, ShardState};
 use super::session::{SessionStep, Settled};
 use super::watch::{KeyChange, ListPage, ListRequest, WatchRequest, Watched};
+use crate::age::Age;
 use crate::databases::{Candidate, DatabaseStep};
+use crate::home::HomeOfKeys;
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::{Bytes, BytesMut};
 use flotilla_types::wire::{DecodeError, Reader, Write};
 use flotilla_types::{GroupId, Key, NodeId, OperationResult, Slots, Transaction};
 use std::time::Duration;
 
-/// The longest wait of a transaction with locks in lower shards. Their leaders abort it after 5 s,
-/// and with it all older attempts of its node that wait in the same shard.
+/// Before `Feature::Ages`, the longest wait of a transaction with locks in lower shards. Their
+/// leaders abort it after 5 s, and with it the older attempts of its node in the same shard.
 pub const WAIT_WITH_LOCKS_MAX: Duration = Duration::from_secs(3);
 
 /// The number of [`ShardWrite::Run`] in the derived encoding.
@@ -70,7 +72,7 @@ pub struct Prepare {
     pub id: TransactionId,
     pub participants: Vec<GroupId>,
     pub part: Part,
-    /// Whether it waits for locks. Otherwise, it is refused.
+    /// Whether it waits for locks. Otherwise, it is refused. Only set before `Feature::Ages`.
     pub may_wait: bool,
 }
 
@@ -110,6 +112,22 @@ pub enum ShardRead {
     Deadlines(DeadlineRequest),
     /// Restarts the time of a reservation. Needs `Feature::LongCalls`.
     Renew(ReservationId),
+    /// Replaces `Reserve`. Needs `Feature::Ages`, and so do the next ones.
+    ReserveByAge(Reserve),
+    /// The leader shortens the life of a new home.
+    OfferHome(HomeOfKeys),
+    /// Reads a part without a leadership check, for a run whose commit checks its rows.
+    Peek(Part),
+}
+
+/// Reserves the keys of a part. It passes younger work, and takes keys from younger reservations.
+#[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct Reserve {
+    pub id: ReservationId,
+    pub age: Age,
+    /// Whether the leader then reads the part. Otherwise the reply is [`ShardReply::Granted`].
+    pub needs_rows: bool,
+    pub part: Part,
 }
 
 /// With the 14 bits of a slot, a cursor still fits into a JavaScript number.
@@ -154,6 +172,10 @@ pub enum ShardReply {
     Settled(Settled),
     /// Keys in their order, which may start over at the first key.
     Candidates(Vec<Candidate>),
+    /// With the leader's clock of ages.
+    Granted(Age),
+    /// That clock, the home of the offered keys, and those that had one before.
+    Home(Age, Box<HomeOfKeys>),
 }
 
 /// Whether the checks of a part hold, and the results of each branch that may still run.
@@ -212,6 +234,18 @@ impl ShardWrite {
                     + step.evicted_keys().map(|key| ID_BYTES + key.as_bytes().len()).sum::<usize>()
             }
             _ => ID_BYTES + self.transaction().map_or(0, Transaction::memory_bytes),
+        }
+    }
+}
+
+impl ShardRead {
+    /// The reservation that it asks for.
+    pub fn reservation(&self) -> Option<(ReservationId, &Part)> {
+        match self {
+            ShardRead::Reserve(id, part) | ShardRead::ReserveByAge(Reserve { id, part, .. }) => {
+                Some((*id, part))
+            }
+            _ => None,
         }
     }
 }

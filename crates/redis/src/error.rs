@@ -37,6 +37,19 @@ impl BatchError {
         failure.lacks_space() && failure.outcome == Outcome::NotApplied
     }
 
+    /// Whether nothing was applied, and the commands may succeed in another form.
+    pub(crate) fn is_refusal(&self) -> bool {
+        self.may_succeed_alone(2) || self.lacks_space()
+    }
+
+    /// Whether the commands of a call may succeed as a transaction, which has other limits.
+    pub(crate) fn is_refusal_of_call(&self) -> bool {
+        let BatchError::Failed(Failure { reason, outcome, .. }) = self else {
+            return self.is_refusal();
+        };
+        self.is_refusal() || (*reason, *outcome) == (FailureReason::Overloaded, Outcome::NotApplied)
+    }
+
     pub(crate) fn is_disk_full(&self) -> bool {
         matches!(self, BatchError::Failed(Failure { reason: FailureReason::DiskFull, .. }))
     }

@@ -1,5 +1,5 @@
-//! Finds the keys that several writes over several shards use at once. These writes go to one
-//! executor, where they share commits (decision 91). A wrong route costs only time.
+//! Stands in for `homes` at format level 4: a key is hot if several writes over several shards use
+//! it at once on this node. These writes go to one executor, where they share commits.
 
 use crate::Service;
 use flotilla_types::{Feature, Instant, Key};
@@ -41,16 +41,19 @@ pub(crate) struct RunningWrite<'a> {
 }
 
 impl Service {
-    /// `None` if the keys are in one shard.
+    /// `None` if the keys are in one shard, or the cluster has another format level.
     pub(crate) fn begin_write<I: Iterator<Item = Key>>(
         &self,
         keys: impl Fn() -> I,
     ) -> Option<RunningWrite<'_>> {
+        if self.node.allows(Feature::Ages) || !self.node.allows(Feature::CallRoutes) {
+            return None;
+        }
         keys().nth(1)?;
         let slots = self.node.slots();
         let shards = || keys().take(WRITE_KEYS_MAX).map(|key| slots.shard_of(&key));
         let first = shards().next()?;
-        if shards().all(|shard| shard == first) || !self.node.allows(Feature::CallRoutes) {
+        if shards().all(|shard| shard == first) {
             return None;
         }
         Some(self.shared.hot_keys.begin(keys().take(WRITE_KEYS_MAX).collect(), self.node.now()))

@@ -7,8 +7,11 @@ use flotilla_api::redis::{OUTCOME_UNKNOWN, Value};
 use flotilla_commands::{Shape, reply_bytes};
 use flotilla_executor::write_timeout;
 use flotilla_gateway::{PendingResult, RequestPermit, TypedRequest, requests};
-use flotilla_protocol::request::{Failure, FailureReason, LARGE_REQUEST_BYTES};
-use flotilla_types::{Operation, OperationResult, Outcome, Transaction, TransactionResult};
+use flotilla_protocol::call::Privileges;
+use flotilla_protocol::request::{Cause, Failure, FailureReason, LARGE_REQUEST_BYTES};
+use flotilla_types::{
+    Feature, Operation, OperationResult, Outcome, Transaction, TransactionResult,
+};
 use std::time::Duration;
 
 /// How long a command waits for memory.
@@ -17,6 +20,15 @@ pub(crate) const MEMORY_WAIT_MAX: Duration = Duration::from_secs(5);
 const CROWDED_REPLY_BYTES_MAX: usize = 16 << 10;
 /// While memory for replies is short, one reply may take this part of what is left.
 const CROWDED_REPLY_DIVISOR: usize = 8;
+
+/// The result of [`Service::try_transaction`].
+pub(crate) enum Tried {
+    Done(TransactionResult),
+    /// Nothing was applied. As a call, it can share a commit with its rivals.
+    Busy {
+        has_lost: bool,
+    },
+}
 
 enum Submission {
     Sent(Result<PendingResult<TransactionResult>, Failure>),
@@ -140,6 +152,31 @@ impl Service {
         }
         let _space = self.unread().charge(bytes);
         self.submit(typed)?.await
+    }
+
+    /// Runs a small transaction whose commands could also be a call.
+    pub(crate) async fn try_transaction(&self, transaction: Transaction) -> Result<Tried, Failure> {
+        let mut privileges = Privileges::default();
+        let mut running = None;
+        if !transaction.is_read_only() && self.spans_shards(transaction.keys()) {
+            if self.node.allows(Feature::Ages) {
+                privileges = Privileges::TRY;
+            } else if transaction.checks.is_empty() {
+                running = self.begin_write(|| transaction.keys().cloned());
+            }
+            let is_hot = running.as_ref().is_some_and(|write| write.route().is_some());
+            if is_hot || self.home_of(transaction.keys()).is_some() {
+                return Ok(Tried::Busy { has_lost: false });
+            }
+        }
+        let result = self.send(requests::transact(transaction).with_privileges(privileges)).await;
+        drop(running);
+        match result {
+            Err(failure) if privileges.is_try && failure.cause() == Some(Cause::KeysInUse) => {
+                Ok(Tried::Busy { has_lost: true })
+            }
+            result => result.map(Tried::Done),
+        }
     }
 
     pub(crate) async fn transact(

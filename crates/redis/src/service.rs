@@ -1,6 +1,7 @@
 //! The state that connections share: [`Shared`] for all threads, and [`Service`] for one.
 
 use crate::get_batches::GetBatches;
+use crate::homes::Homes;
 use crate::hot_keys::HotKeys;
 use crate::script_cache::ScriptCache;
 use crate::{Blocked, Node, Stats, Subscribers};
@@ -37,6 +38,7 @@ pub struct Shared {
     huge_commands: PoolQueue,
     pub(crate) scripts: ScriptCache,
     blocked: Blocked,
+    pub(crate) homes: Homes,
     pub(crate) hot_keys: HotKeys,
 }
 
@@ -57,6 +59,7 @@ impl Shared {
             huge_commands: PoolQueue::new(pools[PoolId::HugeCommands].clone()),
             scripts: ScriptCache::new(settings.script_cache_bytes),
             blocked: Blocked::default(),
+            homes: Homes::default(),
             hot_keys: HotKeys::default(),
             settings,
         })

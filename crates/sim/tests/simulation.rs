@@ -21,46 +21,46 @@ const JOBS: usize = 4;
 fn first_seed(fault: PlantedFault) -> u64 {
     match fault {
         PlantedFault::AbortOnSilence => 8,
-        PlantedFault::AbsentKeyNotChecked => 13,
+        PlantedFault::AbsentKeyNotChecked => 23,
         PlantedFault::AcknowledgeBeforeSync => 8,
-        PlantedFault::BlocksNotChecked => 4,
+        PlantedFault::BlocksNotChecked => 5,
         PlantedFault::CancelledTicketAccepted => 1,
-        PlantedFault::ChangesAfterPoint => 1,
+        PlantedFault::ChangesAfterPoint => 3,
         PlantedFault::DeleteEarly => 13,
         PlantedFault::DependentCallsDivided => 3,
         PlantedFault::ErrorWithoutChecks => 1,
         PlantedFault::EvictionIgnoresVersion => 1,
-        PlantedFault::ExpiredKeysKept => 51,
-        PlantedFault::ForgottenRemovalsIgnored => 53,
-        PlantedFault::ForwardedWriteSentAgain => 1,
+        PlantedFault::ExpiredKeysKept => 55,
+        PlantedFault::ForgottenRemovalsIgnored => 57,
+        PlantedFault::ForwardedWriteSentAgain => 4,
         PlantedFault::HeardPeerTrusted => 9,
-        PlantedFault::KeyExpiresWhileLocked => 3,
-        PlantedFault::KeyNotReadyAfterFailedTry => 6,
+        PlantedFault::KeyExpiresWhileLocked => 5,
+        PlantedFault::KeyNotReadyAfterFailedTry => 7,
         PlantedFault::LateConfirmationIgnored => 1,
-        PlantedFault::LatePrepare => 3,
+        PlantedFault::LatePrepare => 22,
         PlantedFault::LoadsPastPoint => 21,
         PlantedFault::LoneVoterSendsBeforeSync => 8,
         PlantedFault::MarkerAfterRename => 1,
         PlantedFault::MarkerByMigration => 1,
         PlantedFault::MultiNotTracked => 3,
-        PlantedFault::OldRowsKept => 73,
-        PlantedFault::OneReading => 72,
+        PlantedFault::OldRowsKept => 82,
+        PlantedFault::OneReading => 159,
         PlantedFault::PageBeforeChanges => 1,
-        PlantedFault::PreparedIgnored => 105,
+        PlantedFault::PreparedIgnored => 117,
         PlantedFault::PreparedTicketIgnored => 3,
         PlantedFault::PurgeBeforeCheckpoint => 1,
-        PlantedFault::ReadAnsweredByEarlierRound => 3,
+        PlantedFault::ReadAnsweredByEarlierRound => 12,
         PlantedFault::ReadFromFormerLeader => 1,
         PlantedFault::ReceiptNotChecked => 32,
-        PlantedFault::RefusedDeleteDeletes => 1,
+        PlantedFault::RefusedDeleteDeletes => 2,
         PlantedFault::RelayNeedsReplica => 1,
-        PlantedFault::ReleaseIgnoresLocks => 10,
+        PlantedFault::ReleaseIgnoresLocks => 15,
         PlantedFault::RemovedKeyAccepted => 1,
         PlantedFault::ReseedUnderOldReplicaId => 2,
-        PlantedFault::ResendPrepare => 11,
+        PlantedFault::ResendPrepare => 14,
         PlantedFault::ResultsNotCopied => 10,
         PlantedFault::RetryIgnoresRecord => 1,
-        PlantedFault::SessionNotInCheckpoint => 27,
+        PlantedFault::SessionNotInCheckpoint => 34,
         PlantedFault::SnapshotSwitchedBeforeDurable => 8,
         PlantedFault::StaleTime => 1,
         PlantedFault::StartNotConfirmed => 10,
@@ -68,13 +68,13 @@ fn first_seed(fault: PlantedFault) -> u64 {
         PlantedFault::TableNotInSnapshot => 8,
         PlantedFault::TrackersNotClosed => 7,
         PlantedFault::UnknownCommitRunAgain => 8,
-        PlantedFault::UnorderedWaits => 1,
+        PlantedFault::UnorderedWaits => 2,
         PlantedFault::UnsureAsksOneVoter => 3,
         PlantedFault::UnsureNeverVotes => 7,
         PlantedFault::UnsureVotesByOwnLog => 1,
         PlantedFault::VersionNotCopied => 1,
         PlantedFault::VersionOfRemovalNoted => 1,
-        PlantedFault::VoteNotPersisted => 6,
+        PlantedFault::VoteNotPersisted => 7,
         PlantedFault::WatchSkipsToTarget => 5,
         _ => 0,
     }
@@ -99,14 +99,13 @@ fn scripts_and_executors_repeat_their_trace() {
     assert_eq!((first.trace, first.events), (second.trace, second.events));
 }
 
-/// Once this and the known fault in `sick_hot_key.rs` pass, `Scenario::may_refuse_busy_keys` must
-/// go, so that all seeds check both.
+/// Once this passes, `Scenario::may_refuse_busy_keys` must go, so that all seeds check it.
 #[test]
-#[ignore = "with round trips of 250 ms, calls that share keys lose their reservations and time out"]
+#[ignore = "with round trips of 500 ms, the queue for a key that many calls read outlasts them"]
 fn known_fault_commands_on_busy_keys_succeed_on_long_links() {
     let scenarios = (0..).map(|seed| (seed, Scenario::draw(seed, None, Some(Family::Networks))));
     for (seed, scenario) in
-        scenarios.filter(|(_, drawn)| drawn.round_trip.as_millis() >= 250).take(20)
+        scenarios.filter(|(_, drawn)| drawn.round_trip.as_millis() >= 500).take(60)
     {
         let strict = Scenario { may_refuse_busy_keys: false, ..scenario };
         assert_eq!(World::new(seed, strict, Lines::Dropped).run(), None, "seed {seed}");
@@ -146,6 +145,9 @@ fn planted_bugs_are_found_and_ordinary_seeds_cover_everything() {
     // Seeds rarely show these bugs. Scripted scenarios find them.
     let scripted = [
         PlantedFault::RunIgnored,
+        PlantedFault::LateWriteAccepted,
+        PlantedFault::ReservationsOutOfOrder,
+        PlantedFault::CommitWaitsWithReservation,
         PlantedFault::DeleteBeforeAnswer,
         PlantedFault::ResultsForgottenSilently,
     ];

@@ -165,8 +165,10 @@ crate::listed_enum! {
         ReceiptNotChecked,
         /// A message is published before the rest of its call commits.
         MessageBeforeCommit,
-        /// A group reserves its shards in any order.
+        /// Reservations follow neither their ages nor the order of shards.
         ReservationsOutOfOrder,
+        /// A refused commit waits for its keys while its reservation keeps others.
+        CommitWaitsWithReservation,
         /// A pipelined read runs beside an earlier write of its key.
         ReadOvertakesWrite,
         /// Pipelined calls with keys of several shards run beside each other.

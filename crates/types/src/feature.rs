@@ -84,6 +84,8 @@ pub enum Feature {
     LoopDelays,
     /// Nodes name their hottest keys on request.
     HotKeyQuestions,
+    /// Reservations have ages, and busy keys have homes.
+    Ages,
 }
 
 impl Feature {
@@ -130,7 +132,8 @@ impl Feature {
             Feature::Departures
             | Feature::ReplicaSetting
             | Feature::LoopDelays
-            | Feature::HotKeyQuestions => 5,
+            | Feature::HotKeyQuestions
+            | Feature::Ages => 5,
         }
     }
 

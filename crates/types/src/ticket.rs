@@ -21,7 +21,7 @@ pub struct WriteTicket {
 /// The reply to a call, as a part of the call's commit.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct KeptReply {
-    /// The routing key of the call, which makes the ticket's shard a participant.
+    /// A key in the slot that the ticket was made for. It makes the ticket's shard a participant.
     pub key: Key,
     pub ticket: WriteTicket,
     /// `None` if it is too large to keep.

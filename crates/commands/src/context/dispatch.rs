@@ -78,6 +78,9 @@ impl Context<'_> {
             Parsed::Keyspace(KeyspaceCommand::Scan { cursor, pattern, count, value_type }) => {
                 self.scan(cursor, pattern, count, |found| value_type.is_none_or(|own| own == found))
             }
+            Parsed::Server(ServerCommand::Time) if self.request.is_away() => {
+                Err(Stop::NeedsFirstKey)
+            }
             Parsed::Server(ServerCommand::Time) => {
                 let parts = [self.now_micros / 1_000_000, self.now_micros % 1_000_000];
                 Ok(Value::Array(parts.map(Value::bulk).into()))

@@ -24,6 +24,8 @@ pub enum Stop {
     NeedsScript([u8; 20]),
     /// The client's node has not reserved space for a reply of this size.
     NeedsSpace(u32),
+    /// The call reads the time, which rises only at the leader of its first key.
+    NeedsFirstKey,
 }
 
 impl Stop {

@@ -23,6 +23,7 @@ pub(super) struct Load {
 /// Disjoint sets. The first call of a group is its root, and has its load.
 #[derive(Default)]
 pub(super) struct Groups {
+    pub(super) joins_all: bool,
     parents: Vec<CallNumber>,
     loads: Vec<Load>,
     /// The groups of the call that is being added. The field saves an allocation.
@@ -33,7 +34,8 @@ impl Groups {
     /// Adds a call that shares rows with `others`. Returns false if it must wait for their commit.
     pub(super) fn try_add(&mut self, load: Load, others: impl Iterator<Item = CallNumber>) -> bool {
         self.roots.clear();
-        for other in others {
+        let first_call = self.parents.first().copied().filter(|_| self.joins_all);
+        for other in others.chain(first_call) {
             let root = self.root(other);
             if !self.roots.contains(&root) {
                 self.roots.push(root);

@@ -59,6 +59,7 @@ pub enum Delay {
     TooLarge,
     NeedsScript([u8; 20]),
     NeedsSpace(u32),
+    NeedsFirstKey,
 }
 
 pub struct Pass<'a> {
@@ -104,6 +105,11 @@ impl<'a> Pass<'a> {
     /// Adds the keyspace events of this setting to the commits.
     pub fn record_events(&mut self, setting: Option<EventClasses>) {
         self.overlay.recorded = EventClasses::recorded(setting);
+    }
+
+    /// Gives all calls one commit, also if they share no row.
+    pub fn join_all(&mut self) {
+        self.groups.joins_all = true;
     }
 
     /// Ends runs with [`Delay::TimeUp`] at this instant.
@@ -185,6 +191,7 @@ impl<'a> Pass<'a> {
             Stop::Busy => Err(Delay::Busy),
             Stop::NeedsScript(sha) => Err(Delay::NeedsScript(sha)),
             Stop::NeedsSpace(bytes) => Err(Delay::NeedsSpace(bytes)),
+            Stop::NeedsFirstKey => Err(Delay::NeedsFirstKey),
             Stop::Missing => {
                 wanted.add_keys(&self.overlay);
                 Err(Delay::Missing(Box::new(wanted)))

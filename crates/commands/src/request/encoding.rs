@@ -1,7 +1,7 @@
 //! The bytes of calls and their replies. Decoded words and values share the memory of their input.
 
 use super::values::{decode_value, decode_values, encode_value, encode_values};
-use super::{Answer, CallReply, CallRequest, Caller};
+use super::{Answer, CallReply, CallRequest, Caller, Hints};
 use crate::Invocation;
 use bytes::{BufMut, Bytes, BytesMut};
 use flotilla_api::redis::Protocol;
@@ -13,6 +13,8 @@ use std::sync::Arc;
 const FORMAT: u8 = 1;
 /// Begins a call with the fields of format level 3. These follow, and then a call of [`FORMAT`].
 const FORMAT_WITH_SPACE: u8 = 2;
+/// Begins a call with hints. These follow, and then one of the other formats.
+const FORMAT_WITH_HINTS: u8 = 7;
 /// Begins a call that returns a job. One of the other formats follows.
 const FORMAT_RETURNING: u8 = 6;
 /// Begins a call with a route. That follows, and then one of the other formats.
@@ -28,6 +30,9 @@ impl CallRequest {
     pub fn encode(&self) -> Bytes {
         let word_bytes: usize = self.words().map(|word| 8 + word.len()).sum();
         let mut out = BytesMut::with_capacity(FIXED_BYTES + word_bytes);
+        if self.hints != Hints::default() {
+            out.write_value(&(FORMAT_WITH_HINTS, self.hints));
+        }
         if self.returns_job {
             out.put_u8(FORMAT_RETURNING);
         }
@@ -63,6 +68,7 @@ impl CallRequest {
 
     pub fn decode(bytes: Bytes) -> Result<CallRequest, DecodeError> {
         let mut r = Reader::new(bytes);
+        let hints = if r.skip_if(FORMAT_WITH_HINTS) { r.value("hints")? } else { Hints::default() };
         let returns_job = r.skip_if(FORMAT_RETURNING);
         let route = if r.skip_if(FORMAT_ROUTED) { Some(r.value("route")?) } else { None };
         let is_signed = r.skip_if(FORMAT_SIGNED);
@@ -78,6 +84,7 @@ impl CallRequest {
             is_signed,
             route,
             returns_job,
+            hints,
             absent_since,
             reply_space,
             caller: Arc::new(Caller {

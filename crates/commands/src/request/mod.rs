@@ -13,7 +13,7 @@ use crate::{Command, Flags, Invocation};
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use flotilla_api::redis::{Protocol, Value};
-use flotilla_types::{Key, Rights, Space, Version};
+use flotilla_types::{Key, Rights, Space, Timestamp, Version};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -52,6 +52,17 @@ pub struct CallRequest {
     /// A worker stores a job that it has taken, which counts as a move. Needs
     /// `Feature::DatabaseSettings`.
     pub returns_job: bool,
+    /// Needs `Feature::Ages`.
+    pub hints: Hints,
+}
+
+/// What the client's node knows about the rivals of a call. Only speed depends on it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct Hints {
+    /// The route is a home with this end.
+    pub home_until: Option<Timestamp>,
+    /// Its commands have lost their try as a transaction.
+    pub has_lost: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -86,13 +97,15 @@ pub struct Answer {
     pub notes: Vec<Note>,
 }
 
-/// A line for a log of the client's node.
+/// Something for the client's node, usually a line of a log.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub enum Note {
     /// From `redis.log`.
     Log { level: u8, text: String },
     /// The user lacked a right for the command with this name.
     Denied(String),
+    /// The keys at these positions of [`CallRequest::keys`] have this home. Needs `Feature::Ages`.
+    Home { key: Key, until: Timestamp, positions: Vec<u8> },
 }
 
 impl Caller {
@@ -127,6 +140,7 @@ impl CallRequest {
             is_signed: false,
             route: None,
             returns_job: false,
+            hints: Hints::default(),
         }
     }
 
@@ -168,6 +182,26 @@ impl CallRequest {
         } else {
             self.route.clone().or_else(|| self.keys().next())
         }
+    }
+
+    /// Whether its route is not its first key.
+    pub fn is_away(&self) -> bool {
+        self.route.is_some() && self.route != self.keys().next()
+    }
+
+    /// Whether it runs at a home that is not its first key.
+    pub fn is_guest(&self) -> bool {
+        self.hints.home_until.is_some() && self.is_away()
+    }
+
+    /// The shard of this key has its ticket. No outcome depends on the shard of a home.
+    pub fn ticket_key(&self) -> Option<Key> {
+        if self.is_guest() { self.keys().next() } else { self.routing_key() }
+    }
+
+    /// Whether its reply may be the only copy of an item.
+    pub fn may_take_items(&self) -> bool {
+        self.takes_items() || self.has_script()
     }
 
     /// Whether it only reads, and has no script. It can then run on the client's node.

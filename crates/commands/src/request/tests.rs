@@ -102,3 +102,26 @@ fn call_that_returns_a_job_has_its_own_format() {
     assert_eq!(returning.encode(), [&[6][..], &plain.encode()].concat());
     assert_eq!(CallRequest::decode(returning.encode()), Ok(returning));
 }
+
+#[test]
+fn hints_keep_their_encoding() {
+    let plain = CallRequest::new(Caller::admin(), Space::DEFAULT, Protocol::Resp2, Vec::new());
+    let hints = Hints { home_until: Some(Timestamp(2)), has_lost: true };
+    let hinted = CallRequest { hints, ..plain.clone() };
+    assert_eq!(hinted.encode(), [&b"\x07\x01\x02\0\0\0\0\0\0\0\x01"[..], &plain.encode()].concat());
+    assert_eq!(CallRequest::decode(hinted.encode()), Ok(hinted));
+    let note = Note::Home { key: Key::new("h").unwrap(), until: Timestamp(2), positions: vec![3] };
+    assert_eq!(borsh::to_vec(&note).unwrap(), b"\x02\x01\0\0\0h\x02\0\0\0\0\0\0\0\x01\0\0\0\x03");
+}
+
+#[test]
+fn script_reads_the_time_only_at_its_first_key() {
+    let words = ["EVAL", "return redis.pcall('TIME')", "2", "a", "b"].map(Bytes::from).to_vec();
+    let call =
+        CallRequest::from_words(Caller::admin(), Space::DEFAULT, Protocol::Resp2, vec![words]);
+    for (route, runs) in [("", true), ("a", true), ("b", false)] {
+        let reply = crate::MemoryStore::default()
+            .call(&CallRequest { route: Key::new(route).ok(), ..call.clone() });
+        assert_eq!(matches!(reply, CallReply::Done(_)), runs, "{route}: {reply:?}");
+    }
+}

@@ -119,7 +119,7 @@ impl Scheduler {
         if is_result_of_run {
             assert_eq!(call.effect, RunEffect::Confirmed, "a reply left before its checks held");
         }
-        self.queue.leave_key_queues(&mut call);
+        self.queue.forget(&mut call);
         self.arrivals.calls -= 1;
 
         if matches!(reply, Ok(CallReply::Refused(_)) | Err(_)) {

@@ -1,8 +1,9 @@
 //! Calls that share a commit, and its request to the node.
 
 use super::PendingCall;
-use super::call::RunEffect;
+use super::call::{QUEUED_KEYS_MAX, RunEffect};
 use super::flights::Load;
+use super::reserving::Findings;
 use bytes::Bytes;
 use flotilla_api::redis::Value;
 use flotilla_commands::{CallLimits, CallReply, Commit, Written, reply_not_kept};
@@ -11,9 +12,11 @@ use flotilla_protocol::call::{Privileges, Relief};
 use flotilla_protocol::request::Failure;
 use flotilla_protocol::session::{KEPT_BYTES_MAX, kept_length_max};
 use flotilla_types::{
-    Check, Condition, Edit, Expected, Feature, Instant, KeptReply, Match, Mutation, Operation,
+    Check, Condition, Edit, Expected, Feature, Instant, KeptReply, Key, Match, Mutation, Operation,
     OperationResult, Permit, Purpose, Transaction, TransactionResult, Version, planted_bug,
 };
+use std::cell::LazyCell;
+use std::collections::BTreeSet;
 
 /// The memory of a key's queue and check, which a commit does not count.
 const KEY_BYTES: usize = 512;
@@ -34,10 +37,10 @@ pub(super) struct CommitBatch {
     pub(super) flight: u64,
     /// The latest one of its calls. The node answers for a call whose own has passed.
     pub(super) deadline: Instant,
-    /// Whether it has one shard, which this node leads. The local replica then has the rows before
-    /// the reply, so they need no cache.
+    /// Whether it has one shard, which this node leads.
     pub(super) is_local: bool,
-    pub(super) was_reserved: bool,
+    /// Set if it was sent with a reservation.
+    pub(super) findings: Option<Findings>,
 }
 
 /// A call that has completed its run.
@@ -72,7 +75,7 @@ impl Member {
     /// `None` if the call has no ticket, or is safe to repeat.
     fn kept_reply(&self, commit: &Commit, bytes_max: usize) -> Option<KeptReply> {
         let ticket = self.call.ticket.filter(|_| self.has_written())?;
-        let key = self.call.request.routing_key().expect("only a routed call has a ticket");
+        let key = self.call.request.ticket_key().expect("only a routed call has a ticket");
         let needs_version = self.versioned_row(commit).is_some();
         let body = self.kept_body(commit, bytes_max);
         Some(KeptReply { key, ticket, body, needs_version, covers_commit: false })
@@ -121,7 +124,7 @@ impl CommitBatch {
             share: None,
             deadline: Instant::ZERO,
             is_local: false,
-            was_reserved: false,
+            findings: None,
         }
     }
 
@@ -162,7 +165,13 @@ impl CommitBatch {
         })
     }
 
-    /// Unless the batch is local, the results end with the head of each written row that has a
+    /// A local replica has the rows before the reply. But it cannot show the next reservation
+    /// whether others have changed them.
+    pub(super) fn needs_cache(&self) -> bool {
+        !self.is_local || self.findings.is_some()
+    }
+
+    /// For the cache, the results end with the head of each written row that has a
     /// deadline. Only its shard knows that exactly.
     pub(super) fn send(
         &mut self,
@@ -180,11 +189,10 @@ impl CommitBatch {
             let early = Transaction::of(messages.cloned().collect());
             drop(requests::transact(early).send(node, timeout));
         });
-        // A commit can use one reservation, and would wait for the others.
-        let held = self.members.iter_mut().filter_map(|member| member.call.reservation.take());
-        let reservation = held.reduce(|first, _| first);
-        self.was_reserved = reservation.is_some();
-        if !self.is_local {
+        let held = self.members[0].call.held.take();
+        let (reservation, findings) = held.map(|held| (held.reservation, held.findings)).unzip();
+        self.findings = findings;
+        if self.needs_cache() {
             let written = self.commit.written.iter();
             let expiring =
                 written.filter(|one| one.row.as_ref().is_some_and(|row| row.ttl.is_some()));
@@ -206,8 +214,13 @@ impl CommitBatch {
             call if call.has_met_quota && self.commit.drains() => Relief::Drain,
             _ => Relief::None,
         };
-        let privileges = Privileges { reservation: None, relief };
-        if !self.was_reserved
+        // The coordinator takes over if the next reservation would lack keys, or an age.
+        let needs_coordinator =
+            self.members.iter().any(|one| one.call.keys().len() >= QUEUED_KEYS_MAX)
+                || (reservation.is_some() && !node.allows(Feature::Ages));
+        let is_try = !self.is_local && (then.is_empty() || !needs_coordinator);
+        let privileges = Privileges { reservation: None, relief, is_try };
+        if reservation.is_none()
             && relief == Relief::None
             && let Some(write) = take_single_write(&checks, &mut then)
         {
@@ -230,8 +243,18 @@ impl CommitBatch {
         let bytes_max = room.min(limits.new_bytes_max).max(KEPT_BYTES_MAX);
         let mut writers = self.members.iter().filter(|member| member.has_written());
         let covers_commit = self.is_local && writers.all(|member| member.call.ticket.is_some());
+        let keys = &self.commit.keys;
+        let all = LazyCell::new(|| BTreeSet::from_iter(keys));
         for member in &self.members {
-            if let Some(kept) = member.kept_reply(&self.commit, bytes_max) {
+            if let Some(mut kept) = member.kept_reply(&self.commit, bytes_max) {
+                // The commit locks this key. Instead of one that it does not use, it takes its own.
+                if !kept.needs_version
+                    && keys.first() != Some(&kept.key)
+                    && !all.contains(&kept.key)
+                {
+                    let name = self.members[0].call.seed.to_le_bytes();
+                    kept.key = Key::internal(Purpose::Receipt, kept.key.slot(), &name);
+                }
                 then.push(Operation::Keep(Box::new(KeptReply { covers_commit, ..kept })));
             }
         }

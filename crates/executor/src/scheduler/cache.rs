@@ -64,6 +64,21 @@ impl Cache {
         fetched.bytes.saturating_sub(fetched.rows.keys().filter_map(old_bytes).sum())
     }
 
+    /// The keys that it has with another version.
+    pub(super) fn outdated_by(&self, fetched: &Fetched) -> Vec<Key> {
+        let content = self.lock();
+        let version = |row: &Option<Stored>| row.as_ref().map(|stored| stored.head.version);
+        let differs = |key, row| {
+            content.rows.get(key).is_some_and(|own| version(&own.stored) != version(row))
+        };
+        fetched
+            .rows
+            .iter()
+            .filter(|(key, row)| differs(*key, row))
+            .map(|(key, _)| key.clone())
+            .collect()
+    }
+
     pub(super) fn add_fetched(&self, fetched: Fetched, now: Instant) -> CachePin {
         let pin = CachePin::default();
         let mut content = self.lock();

@@ -1,14 +1,15 @@
 //! A call from its arrival to its answer.
 
 use super::cache::CachePin;
+use super::reserving::Held;
 use crate::pools::CallPermit;
-use crate::reservation::Reservation;
 use flotilla_commands::{CallRequest, KeyList};
+use flotilla_protocol::age::Age;
 use flotilla_protocol::call::CallJob;
+use flotilla_protocol::home::Home;
 use flotilla_protocol::recipient::Recipient;
 use flotilla_protocol::request::Failure;
 use flotilla_types::{Check, Instant, Key, Permit, WriteTicket};
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,7 +17,7 @@ use std::time::Duration;
 const KEY_QUEUE_BYTES: usize = 256;
 /// A call waits for this many of its declared, first and last keys. Only checks decide, so
 /// the others need no queue.
-const QUEUED_KEYS_MAX: usize = 1024;
+pub(super) const QUEUED_KEYS_MAX: usize = 1024;
 /// A fetch is short if it does not add this many rows, and half of those so far.
 const FETCH_ROWS_MIN: usize = 8;
 /// After this many short fetches, a run waits for its rows. Otherwise the work would be quadratic.
@@ -79,9 +80,9 @@ pub(super) struct PendingCall {
     pub(super) has_awaited_leader: bool,
     /// Whether it cannot run without the result of its last fetch.
     pub(super) needs_supply: bool,
-    pub(super) reservation: Option<Reservation>,
-    /// The keys that its last reservation was asked for.
-    pub(super) reserved_keys: BTreeSet<Key>,
+    pub(super) held: Option<Box<Held>>,
+    /// From its first reservation on.
+    pub(super) age: Option<Age>,
     /// Keeps the rows that were fetched for it in the cache.
     pub(super) pins: Vec<CachePin>,
     pub(super) lists: Vec<Arc<KeyList>>,
@@ -134,8 +135,8 @@ impl PendingCall {
             has_met_quota: false,
             has_awaited_leader: false,
             needs_supply: false,
-            reservation: None,
-            reserved_keys: BTreeSet::new(),
+            held: None,
+            age: None,
             pins: Vec::new(),
             lists: Vec::new(),
             list_bytes: 0,
@@ -149,6 +150,16 @@ impl PendingCall {
         2 * size_of::<PendingCall>()
             + job.body.len()
             + (words + words.min(QUEUED_KEYS_MAX)) * size_of::<Key>()
+    }
+
+    /// Takes over the reservation of its group, with its age.
+    pub(super) fn hold(&mut self, held: Box<Held>) {
+        self.age = Some(held.age);
+        self.held = Some(held);
+    }
+
+    pub(super) fn home(&self) -> Option<Home> {
+        Some(Home { until: self.request.hints.home_until?, key: self.request.route.clone()? })
     }
 
     pub(super) fn is_slow(&self) -> bool {

@@ -3,7 +3,8 @@
 //! | Result | Reaction |
 //! |---|---|
 //! | succeeded | answers the calls |
-//! | a guess or a check was wrong | fetches the keys, and runs the calls again |
+//! | a guess was wrong | fetches the keys, and runs the calls again |
+//! | a check was wrong, or a key in use | runs the calls again, with a reservation |
 //! | not applied | runs each call alone, so that each gets its own result |
 //! | a disk is full | likewise, and a call that adds no data may then use the reserve |
 //! | a database is full | likewise, and a call that drains it then passes |
@@ -12,7 +13,7 @@
 //! | unknown | tells that to the calls that wrote, and runs only the others again |
 
 use super::batch::{CommitBatch, Member};
-use super::call::RunEffect;
+use super::call::{QUEUED_KEYS_MAX, RunEffect};
 use super::queue::COMMIT_KEYS_MAX;
 use super::{Event, Scheduler};
 use crate::fetch::{self, Fetched};
@@ -20,7 +21,7 @@ use crate::stats;
 use flotilla_commands::{CallReply, Commits, Written};
 use flotilla_protocol::request::{Cause, Failure, FailureReason};
 use flotilla_types::{
-    Check, Expected, Key, KeyHead, NodeId, OperationResult, Outcome, Stored, TransactionResult,
+    Expected, Key, KeyHead, NodeId, OperationResult, Outcome, Stored, TransactionResult,
     planted_bug,
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -162,11 +163,9 @@ impl Scheduler {
         let requests = batch.members.iter().map(|member| &member.call.request);
         let first_keys: BTreeSet<Key> = requests.filter_map(|call| call.keys().next()).collect();
         let commit = &mut batch.commit;
-        commit.written.retain(|Written { key, .. }| {
-            first_keys.contains(key)
-                || self.cache.contains(key)
-                || self.contention.is_contended(key)
-        });
+        commit
+            .written
+            .retain(|Written { key, .. }| first_keys.contains(key) || self.cache.contains(key));
         commit.written.shrink_to_fit();
         commit.keys.truncate(COMMIT_KEYS_MAX);
         commit.keys.shrink_to_fit();
@@ -199,6 +198,12 @@ impl Scheduler {
                 batch.note_effect(RunEffect::Nothing);
                 self.repeat_after_departure(batch);
             }
+            Err(Failure {
+                reason: FailureReason::Locked, outcome: Outcome::NotApplied, ..
+            }) => {
+                batch.note_effect(RunEffect::Nothing);
+                self.handle_conflict(batch, Ok(Fetched::default()));
+            }
             Err(failure) => {
                 if failure.outcome == Outcome::NotApplied {
                     batch.note_effect(RunEffect::Nothing);
@@ -221,7 +226,13 @@ impl Scheduler {
         }
     }
 
+    /// Fetches the rows that the next reservation may not bring.
     pub(super) fn fetch_conflict(&mut self, batch: Box<CommitBatch>) {
+        let is_small = !batch.is_large()
+            && (batch.members.len() > 1 || batch.checks().len() < QUEUED_KEYS_MAX);
+        if is_small && batch.findings.as_ref().is_none_or(|last| last.has_all_rows) {
+            return self.handle_conflict(batch, Ok(Fetched::default()));
+        }
         let keys = batch.checks().iter().map(|check| check.key.clone()).collect();
         // The unchanged rows of a large call may not fit into the cache.
         let known = if batch.is_large() { batch.checks() } else { &[] };
@@ -233,6 +244,7 @@ impl Scheduler {
 
     fn handle_success(&mut self, mut batch: Box<CommitBatch>, results: &[OperationResult]) {
         batch.set_versions(results);
+        self.pass_on_findings(&mut batch);
         let mut deadlines = results.iter().filter_map(|result| match result {
             OperationResult::Written(_) => None,
             OperationResult::Head(head) => Some(head.expires_at),
@@ -241,8 +253,7 @@ impl Scheduler {
         for written in std::mem::take(&mut batch.commit.written) {
             let version = written.version(results);
             let Written { key, row, old_version, .. } = written;
-            self.contention.note_write(&key, version);
-            if batch.is_local {
+            if !batch.needs_cache() {
                 self.cache.remove(&key);
                 continue;
             }
@@ -264,18 +275,6 @@ impl Scheduler {
         mut batch: Box<CommitBatch>,
         rows: Result<Fetched, Failure>,
     ) {
-        let now = self.host.now();
-        let age = now - batch.members[0].call.arrived_at;
-        if let Ok(rows) = &rows {
-            for Check { key, expected } in batch.checks() {
-                if let Some(row) = rows.rows.get(key)
-                    && *expected != state_of(row.as_ref())
-                {
-                    let version = row.as_ref().map(|stored| stored.head.version);
-                    self.contention.note_conflict(key, version, age, now);
-                }
-            }
-        }
         for member in &mut batch.members {
             member.call.note_conflict(&batch.commit.transaction.checks);
         }
@@ -291,10 +290,6 @@ impl Scheduler {
             && (batch.commit.drains() || batch.members[0].call.request.returns_job)
             && !batch.members[0].call.has_met_quota;
         let may_pass_alone = batch.members.len() > 1 || may_use_reserve || may_drain;
-        // To avoid a deadlock, the holder of a reservation does not wait for every lock.
-        // Nor does a commit wait for all of a long reservation.
-        let has_yielded = failure.reason == FailureReason::Locked
-            && (batch.was_reserved || self.flights.is_old(batch.flight, self.host.now()));
         for member in self.end_batch(batch) {
             let has_written = member.has_written();
             let mut call = member.call;
@@ -307,7 +302,6 @@ impl Scheduler {
             });
             match failure.outcome {
                 Outcome::Unknown if !has_written => {}
-                Outcome::NotApplied if has_yielded => call.conflicts += 1,
                 Outcome::NotApplied if may_pass_alone && !call.is_late(self.host.now()) => {
                     call.is_alone = true;
                     call.has_met_quota |= is_at_quota;
@@ -333,9 +327,19 @@ impl Scheduler {
         let bytes_max = self.options.fetch_bytes_max;
         let mut permit = self.gains.permit();
         self.spawn(async move {
-            let rows =
-                fetch::chosen_rows(&*host, keys, is_needed, bytes_max, &mut permit, batch.deadline)
-                    .await;
+            let deadline = batch.deadline;
+            let peeked = if batch.is_large() {
+                None
+            } else {
+                fetch::peek(&*host, &keys, &permit, deadline).await
+            };
+            let rows = match peeked {
+                Some(rows) => Ok(rows),
+                None => {
+                    fetch::chosen_rows(&*host, keys, is_needed, bytes_max, &mut permit, deadline)
+                        .await
+                }
+            };
             event(batch, rows)
         });
     }

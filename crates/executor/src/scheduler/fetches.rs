@@ -66,7 +66,7 @@ impl Scheduler {
         // It waits alone for an election, so that its other keys stay usable.
         if !keys.iter().all(self.leader_test()) {
             self.queue.leave_key_queues(&mut call);
-            call.reservation = None;
+            call.held = None;
         }
         stats::add(&self.stats.fetches, 1);
         let host = self.host.clone();
@@ -97,7 +97,7 @@ impl Scheduler {
     }
 
     fn take_supply(&mut self, call: &mut PendingCall, supply: Supply) -> Result<(), Failure> {
-        if let Some(key) = supply.damaged_key() {
+        if let Some(key) = supply.key_with_wrong_page().filter(|_| !supply.rows.is_split) {
             return Err(Failure::not_applied(FailureReason::Damaged, damage_text(key)));
         }
         if supply.wanted.heads.iter().any(|head| head.version.is_some() && !supply.is_current(head))
@@ -148,7 +148,17 @@ async fn supply(
         }
         None => None,
     };
-    Ok(Supply { wanted, rows: fetch::rows(node, keys, bytes_max, permit, deadline).await?, list })
+    let mut supply = Supply { wanted, rows: Fetched::default(), list };
+    // A fetch without pages must end a wait for a leader, or a loop over rows of different moments.
+    if !supply.wanted.pages.is_empty()
+        && let Some(rows) = fetch::peek(node, &keys, permit, deadline).await
+    {
+        supply.rows = rows;
+        if supply.key_with_wrong_page().is_none() {
+            return Ok(supply);
+        }
+    }
+    Ok(Supply { rows: fetch::rows(node, keys, bytes_max, permit, deadline).await?, ..supply })
 }
 
 impl Supply {
@@ -156,9 +166,9 @@ impl Supply {
         self.rows.get(&head.key).is_some_and(|stored| Some(stored.head.version) == head.version)
     }
 
-    /// A key whose head was current at a moment when one of its pages was wrong.
-    fn damaged_key(&self) -> Option<&Key> {
-        if self.rows.is_split || !self.wanted.heads.iter().all(|head| self.is_current(head)) {
+    /// A key whose head is current although a page is wrong. At one moment, that is damage.
+    fn key_with_wrong_page(&self) -> Option<&Key> {
+        if !self.wanted.heads.iter().all(|head| self.is_current(head)) {
             return None;
         }
         let (_, page) = self.wanted.pages.iter().find(|(key, page)| {

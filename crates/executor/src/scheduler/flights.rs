@@ -107,11 +107,6 @@ impl Flights {
         self.last_number
     }
 
-    /// Whether the commit has been in flight for long.
-    pub(super) fn is_old(&self, number: u64, now: Instant) -> bool {
-        now >= self.by_number[&number].since + STALL_TIME
-    }
-
     pub(super) fn end(&mut self, number: u64) {
         let flight = self.by_number.remove(&number).expect("each commit ends once");
         let mut all = lock(&self.all);

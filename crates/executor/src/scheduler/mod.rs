@@ -14,7 +14,11 @@
 //!    simulation checks that as `serializability`, in the family `calls`.
 //! 2. No reply leaves a run before its checks have held. [`Scheduler::answer`] asserts that.
 //! 3. A call that may have written never runs again. [`PendingCall::note_run`] asserts that.
-#![allow(clippy::boxed_local, reason = "calls and batches move often, so they stay in boxes")]
+#![allow(
+    clippy::boxed_local,
+    clippy::vec_box,
+    reason = "calls and batches move often, so they stay in boxes"
+)]
 
 mod arrivals;
 mod batch;
@@ -22,7 +26,6 @@ mod cache;
 mod cache_share;
 mod call;
 mod commits;
-mod contention;
 mod fetches;
 mod flights;
 mod gathering;
@@ -46,7 +49,7 @@ pub use slow::{SlowResult, SlowRun};
 use crate::fetch::Fetched;
 use crate::pools::CallPools;
 use crate::purger::Purger;
-use crate::reservation::Reservation;
+use crate::reservation::Grant;
 use crate::stats::GaugePart;
 use crate::sweeper::sweep;
 use crate::{Host, Options, Stats, stats};
@@ -54,11 +57,11 @@ use arrivals::Arrivals;
 use batch::CommitBatch;
 use cache::Cache;
 use call::PendingCall;
-use contention::Contention;
 use fetches::Supply;
 use flights::Flights;
 use flotilla_commands::Scripts;
 use flotilla_gateway::Pending;
+use flotilla_protocol::age::AgeClock;
 use flotilla_protocol::call::CallJob;
 use flotilla_protocol::request::Failure;
 use flotilla_types::{Key, Rng, TransactionResult};
@@ -67,6 +70,7 @@ use futures_util::future::join3;
 use futures_util::stream::FuturesUnordered;
 use futures_util::task::AtomicWaker;
 use queue::Queue;
+use reserving::Held;
 use slow::SlowLane;
 use std::cell::RefCell;
 use std::future::poll_fn;
@@ -104,7 +108,7 @@ struct Scheduler {
     queue: Queue,
     slow: SlowLane,
     cache: Cache,
-    contention: Contention,
+    ages: AgeClock,
     flights: Flights,
     /// The earliest time of the next run, in microseconds.
     next_micros: Arc<Mutex<u64>>,
@@ -119,7 +123,7 @@ enum Event {
     /// The tries of woken clients have waited for each other.
     Gathered,
     RenewalsEnded,
-    Reserved(Box<PendingCall>, Reservation, Fetched),
+    Reserved(Box<PendingCall>, Box<Held>, Result<Grant, Failure>),
     Supplied(Box<PendingCall>, Result<Supply, Failure>),
     RanSlowly(Box<SlowResult>),
     GuessesFetched(Box<CommitBatch>, Result<Fetched, Failure>),
@@ -180,7 +184,7 @@ impl Scheduler {
             queue: Queue::default(),
             slow: SlowLane::new(shared.slow_thread),
             cache: shared.cache,
-            contention: Contention::default(),
+            ages: AgeClock::default(),
             flights: Flights::new(shared.flights),
             next_micros: shared.next_micros,
             waiting_calls: GaugePart::default(),
@@ -233,7 +237,7 @@ impl Scheduler {
                 Event::RenewalsEnded => {}
                 Event::Tick => self.handle_tick(),
                 Event::Gathered => self.handle_gathered(),
-                Event::Reserved(call, held, rows) => self.handle_reserved(call, held, rows),
+                Event::Reserved(call, held, grant) => self.handle_reserved(call, held, grant),
                 Event::Supplied(call, supply) => self.handle_supplied(call, supply),
                 Event::RanSlowly(result) => self.handle_slow_result(*result),
                 Event::GuessesFetched(batch, rows) => self.handle_guesses(batch, rows),
@@ -260,7 +264,7 @@ impl Scheduler {
         if self.has_timer {
             return;
         }
-        if self.arrivals.calls() > 0 || self.cache.bytes() > 0 || !self.contention.is_empty() {
+        if self.arrivals.calls() > 0 || self.cache.bytes() > 0 {
             self.has_timer = true;
             self.after(TICK, Event::Tick);
         }
@@ -278,6 +282,5 @@ impl Scheduler {
         let stalled_max = 2 * self.options.waiting_bytes_max + self.options.limits.new_bytes_max;
         self.flights.find_stalled(|shard| self.host.leads(shard), stalled_max, now);
         self.cache.age(now);
-        self.contention.expire(now);
     }
 }

@@ -18,6 +18,8 @@ pub(super) struct Queue {
     blocked: BTreeMap<u64, Box<PendingCall>>,
     /// Only keys with commits or calls have a queue.
     key_queues: BTreeMap<Key, KeyQueue>,
+    /// The calls that run only with a reservation, also those outside the queue.
+    losers: BTreeSet<u64>,
     last_number: u64,
 }
 
@@ -31,12 +33,18 @@ struct KeyQueue {
 impl Queue {
     pub(super) fn add(&mut self, mut call: PendingCall) {
         self.last_number += 1;
+        if self.losers.remove(&call.number) || call.request.hints.has_lost {
+            self.losers.insert(self.last_number);
+        }
         call.number = self.last_number;
         self.put_back(Box::new(call));
     }
 
     /// The call keeps its position.
     pub(super) fn put_back(&mut self, call: Box<PendingCall>) {
+        if call.conflicts > 0 {
+            self.losers.insert(call.number);
+        }
         self.ready.insert(call.number, call);
     }
 
@@ -59,7 +67,7 @@ impl Queue {
                 return Some(call);
             }
             // The commit that it waits for may be waiting for this reservation.
-            call.reservation = None;
+            call.held = None;
             self.enter_key_queues(&mut call);
             self.blocked.insert(number, call);
         }
@@ -78,7 +86,7 @@ impl Queue {
         self.blocked.remove(&number)
     }
 
-    pub(super) fn must_wait(&self, call: &PendingCall) -> bool {
+    fn must_wait(&self, call: &PendingCall) -> bool {
         call.keys().iter().any(|key| self.is_busy(key, call.number))
     }
 
@@ -86,6 +94,27 @@ impl Queue {
     pub(super) fn is_busy(&self, key: &Key, number: u64) -> bool {
         let Some(queue) = self.key_queues.get(key) else { return false };
         queue.commits > 0 || queue.calls.first().is_some_and(|first| *first < number)
+    }
+
+    pub(super) fn has_waiting_losers(&self) -> bool {
+        self.losers
+            .iter()
+            .any(|number| self.ready.contains_key(number) || self.blocked.contains_key(number))
+    }
+
+    pub(super) fn has_lost(&self, call: &PendingCall) -> bool {
+        self.losers.contains(&call.number)
+    }
+
+    /// The first call that waits for the key would lose its try.
+    pub(super) fn note_loss_of_first(&mut self, key: &Key) {
+        self.losers.extend(self.key_queues.get(key).and_then(|queue| queue.calls.first()));
+    }
+
+    /// The call gets its answer.
+    pub(super) fn forget(&mut self, call: &mut PendingCall) {
+        self.leave_key_queues(call);
+        self.losers.remove(&call.number);
     }
 
     /// The first calls that wait for a key of `call`.
@@ -119,14 +148,14 @@ impl Queue {
         }
     }
 
-    pub(super) fn begin_commit(&mut self, keys: &[Key]) {
-        for key in keys.iter().take(COMMIT_KEYS_MAX) {
+    pub(super) fn begin_commit<'a>(&mut self, keys: impl IntoIterator<Item = &'a Key>) {
+        for key in keys.into_iter().take(COMMIT_KEYS_MAX) {
             self.key_queues.entry(key.clone()).or_default().commits += 1;
         }
     }
 
-    pub(super) fn end_commit(&mut self, keys: &[Key]) {
-        for key in keys.iter().take(COMMIT_KEYS_MAX) {
+    pub(super) fn end_commit<'a>(&mut self, keys: impl IntoIterator<Item = &'a Key>) {
+        for key in keys.into_iter().take(COMMIT_KEYS_MAX) {
             self.shorten(key, |queue| queue.commits -= 1);
         }
     }

@@ -21,7 +21,9 @@ impl PendingCall {
     }
 
     fn has_just_lost_reader(&self) -> bool {
-        self.client_state() >= ClientState::GaveUp && self.has_reader()
+        self.client_state() >= ClientState::GaveUp
+            && self.has_reader()
+            && self.request.may_take_items()
     }
 
     /// Call this before a run, because only the run shows whether a script takes items.
@@ -35,9 +37,8 @@ impl PendingCall {
 impl CommitBatch {
     pub(super) fn recipient(&self) -> Option<Recipient> {
         let of_call = |call: &PendingCall| {
-            let may_take = self.commit.takes_data
-                && call.has_reader()
-                && (call.request.has_script() || call.request.takes_items());
+            let may_take =
+                self.commit.takes_data && call.has_reader() && call.request.may_take_items();
             call.recipient.as_ref().map(if may_take {
                 Recipient::as_worker
             } else {

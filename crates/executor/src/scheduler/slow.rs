@@ -17,7 +17,7 @@ use flotilla_commands::{
     Pass, Scripts,
 };
 use flotilla_types::{EventClasses, Instant, Key, Timestamp};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::Waker;
 use std::time::Duration;
@@ -94,7 +94,7 @@ impl SlowLane {
     }
 
     fn has_holder(&self) -> bool {
-        self.waiting.values().next().is_some_and(|call| call.reservation.is_some())
+        self.waiting.values().next().is_some_and(|call| call.held.is_some())
     }
 
     /// Takes the calls that would run after the first `count` of the node.
@@ -108,6 +108,11 @@ impl SlowLane {
         matches: &impl Fn(&PendingCall) -> bool,
     ) -> impl Iterator<Item = Box<PendingCall>> {
         self.waiting.extract_if(.., move |_, call| matches(call)).map(|(_, call)| call)
+    }
+
+    /// The call that was about to run did not get its keys.
+    pub(super) fn cancel_run(&mut self) {
+        self.is_running = false;
     }
 
     pub(super) fn take_overdue_run(&mut self, now: Instant) -> Option<Box<PendingCall>> {
@@ -155,11 +160,16 @@ impl SlowRun {
 impl Scheduler {
     pub(super) fn run_slowly(&mut self, mut call: Box<PendingCall>) {
         self.queue.enter_key_queues(&mut call);
-        // Other writers must not wait while the thread runs another call.
-        if !self.can_start_slow_run() || self.slow.has_holder() || self.slow.thread().is_taken() {
-            call.reservation = None;
+        // Other writers must not wait while the thread runs another call, or for unused keys.
+        let is_shared = call.held.as_ref().is_some_and(|held| held.is_shared);
+        if is_shared
+            || !self.can_start_slow_run()
+            || self.slow.has_holder()
+            || self.slow.thread().is_taken()
+        {
+            call.held = None;
         }
-        let overruns = if call.reservation.is_some() { 0 } else { call.overruns };
+        let overruns = if call.held.is_some() { 0 } else { call.overruns };
         self.slow.waiting.insert((overruns, call.number), call);
     }
 
@@ -185,8 +195,8 @@ impl Scheduler {
         let (_, call) = self.slow.waiting.pop_first().expect("a claim has a call");
         self.slow.has_thread = true;
         self.slow.is_running = true;
-        if self.lacks_reservation(&call, &BTreeSet::new()) {
-            self.reserve(call);
+        if self.queue.has_lost(&call) && call.held.is_none() {
+            self.reserve(call, &[]);
         } else {
             self.begin_slow_run(call);
         }
@@ -194,12 +204,8 @@ impl Scheduler {
 
     pub(super) fn begin_slow_run(&mut self, call: Box<PendingCall>) {
         assert!(self.slow.is_running && self.slow.running.is_none(), "the call has the thread");
-        if let Some(reservation) = call.reservation.as_ref().filter(|held| !held.is_renewed()) {
-            let renewals = reservation.renewals();
-            self.spawn(async {
-                renewals.await;
-                Event::RenewalsEnded
-            });
+        if let Some(held) = &call.held {
+            self.renew(&held.reservation);
         }
         self.slow.thread().pace.begin_run(self.host.now());
         stats::add(&self.stats.runs, 1);

@@ -89,7 +89,7 @@ fn number_of_replicas_is_lowered_only_with_consent() {
         let (code, _, error) = cluster.run(&["cluster", "set-replicas", count]);
         assert!(code == exit_code && error.contains(cause), "{code} {error}");
     }
-    assert!(cluster.command(&["set-replicas", "1", "--dry-run"]).starts_with("3 changes"));
+    assert!(cluster.command(&["set-replicas", "1", "--dry-run"]).contains("deleted: 6\n3 changes"));
     assert_eq!(cluster.status().replicas_desired, 3);
     cluster.command(&["rebalance", "pause"]);
     assert_eq!(cluster.command(&["set-replicas", "1", "--yes"]), "each shard has 1 replica\n");

@@ -2,12 +2,14 @@
 //! [`crate::follow_slots`].
 
 use crate::TypedRequest;
+use flotilla_protocol::age::Age;
 use flotilla_protocol::call::ReservationId;
 use flotilla_protocol::counts::DatabaseCounts;
 use flotilla_protocol::deadlines::{DeadlinePage, DeadlineRequest};
+use flotilla_protocol::home::HomeOfKeys;
 use flotilla_protocol::request::{Reply, Request};
 use flotilla_protocol::restore::{RestoreState, RestoreStep, ShardState};
-use flotilla_protocol::transaction::{Part, ShardRead, ShardReply, ShardWrite};
+use flotilla_protocol::transaction::{Part, Reserve, ShardRead, ShardReply, ShardWrite};
 use flotilla_protocol::watch::{ListPage, ListRequest, WatchRequest, Watched};
 use flotilla_types::{Feature, Key, Operation, OperationResult, ShardId, Slots, Transaction};
 use std::sync::Arc;
@@ -31,14 +33,33 @@ pub fn get_limited(shard: ShardId, keys: Vec<Key>, bytes_max: u32) -> TypedReque
     TypedRequest::new(read(shard, ShardRead::Part { part, known: None }), limited_rows)
 }
 
-/// Reserves the keys, and then reads them without a leadership check.
+/// Reserves the keys, and then reads them without a leadership check. An age needs `Feature::Ages`.
 pub fn reserve(
     shard: ShardId,
     id: ReservationId,
+    age: Option<Age>,
     keys: Vec<Key>,
     bytes_max: u32,
 ) -> TypedRequest<LimitedRows> {
-    TypedRequest::new(read(shard, ShardRead::Reserve(id, gets(keys, bytes_max))), limited_rows)
+    let part = gets(keys, bytes_max);
+    let reserve = match age {
+        Some(age) => ShardRead::ReserveByAge(Reserve { id, age, needs_rows: true, part }),
+        None => ShardRead::Reserve(id, part),
+    };
+    TypedRequest::new(read(shard, reserve), limited_rows)
+}
+
+/// Reads the keys without a leadership check. Needs `Feature::Ages`.
+pub fn peek(shard: ShardId, keys: Vec<Key>, bytes_max: u32) -> TypedRequest<LimitedRows> {
+    TypedRequest::new(read(shard, ShardRead::Peek(gets(keys, bytes_max))), limited_rows)
+}
+
+/// Returns the fields of [`ShardReply::Home`].
+pub fn offer_home(shard: ShardId, offer: HomeOfKeys) -> TypedRequest<(Age, HomeOfKeys)> {
+    TypedRequest::new(read(shard, ShardRead::OfferHome(offer)), |reply| match reply {
+        Reply::Shard(ShardReply::Home(clock, known)) => Some((clock, *known)),
+        _ => None,
+    })
 }
 
 fn gets(keys: Vec<Key>, value_bytes_max: u32) -> Part {

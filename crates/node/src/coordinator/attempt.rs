@@ -163,6 +163,9 @@ impl Attempt {
                 participant.contact = Contact::Idle;
             }
         }
+        if let Some(client) = &mut self.client {
+            client.renew(cx.now.instant, turn);
+        }
         if let Some(client) = self.client.take_if(|client| cx.must_give_up(client.waiter.expires)) {
             let silent = self
                 .participants
@@ -193,7 +196,7 @@ impl Attempt {
 
     fn send_requests(&mut self, task: u64, cx: &Context, turn: &mut Turn) {
         let now = cx.now.instant;
-        // A transaction that waits has locks only in lower shards, so there is no deadlock.
+        // Before `Feature::Ages`, a prepare may wait. It then has locks only in lower shards.
         let mut may_prepare = true;
         for (at, participant) in self.participants.iter_mut().enumerate() {
             let needs_resolve = !participant.has_ended()
@@ -209,7 +212,8 @@ impl Attempt {
                     });
                     // The rest of the time is for a query.
                     let expires = now + (client.waiter.expires - now) * 9 / 10;
-                    let request = Request::WriteShard(group, step).with_privileges(client.holds);
+                    let request =
+                        Request::WriteShard(group, step).with_privileges(client.holds.at_shard());
                     client.send(task, at, request, expires, turn);
                 }
                 (Contact::Idle, _) if needs_resolve => {

@@ -5,12 +5,14 @@ use super::space::Grant;
 use crate::memory::MemoryBudget;
 use crate::turn::effect::{ReplyTo, Waiter};
 use crate::turn::{Context, FollowUp, Turn};
+use flotilla_protocol::age::Age;
 use flotilla_protocol::call::Privileges;
 use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
 use flotilla_protocol::transaction::{Part, ShardReply, WAIT_WITH_LOCKS_MAX};
 use flotilla_types::{
     ByteSize, GroupId, Instant, Operation, OperationResult, Outcome, Transaction, TransactionResult,
 };
+use std::ops::Range;
 use xxhash_rust::xxh3::xxh3_128;
 
 /// The space for the values of a branch in the first try: for each get, and at least.
@@ -26,9 +28,12 @@ pub(super) struct Client {
     /// The participant of each operation of `otherwise` and of `then`.
     order: [Vec<usize>; 2],
     pub(super) is_read_only: bool,
-    /// An attempt met other transactions. Later ones lock one shard after the other, and wait.
+    /// An attempt met other transactions. Later ones reserve their keys first.
     pub(super) is_contended: bool,
-    /// Its reservation ends when an attempt meets a lock.
+    /// From its first reservation on.
+    pub(super) age: Option<Age>,
+    /// From the next renewal of its own reservation to the last one.
+    pub(super) renewals: Range<Instant>,
     pub(super) holds: Privileges,
     /// An earlier request with the same id may have taken effect.
     pub(super) may_be_repeated: bool,
@@ -42,7 +47,7 @@ pub(super) struct Client {
     pub(super) permit: Option<Grant>,
     /// It waits for space until then.
     pub(super) start_by: Instant,
-    /// When its last attempt began.
+    /// When its last attempt began, with its reservation.
     pub(super) attempted_at: Instant,
 }
 
@@ -152,6 +157,8 @@ impl Client {
             order,
             is_read_only,
             is_contended: false,
+            age: None,
+            renewals: Range::default(),
             holds: Privileges::default(),
             may_be_repeated: false,
             pauses: 0,
@@ -176,18 +183,16 @@ impl Client {
         turn.follow_ups.push(FollowUp::Send { waiter, request });
     }
 
-    /// Whether its prepares wait for locks. Reserved keys in a higher shard would risk a deadlock.
+    /// Before `Feature::Ages`, it locks one shard after the other and waits, instead of reserving.
     pub(super) fn may_wait(&self) -> bool {
         self.is_contended && self.holds.reservation.is_none()
     }
 
     /// Whether a shard has refused it only to free its other locks, and it has time for another
-    /// wait. A key whose holder is stuck refuses at once, and an executor reserves its keys
-    /// instead.
+    /// wait. A key whose holder is stuck refuses at once.
     pub(super) fn may_wait_again(&self, now: Instant) -> bool {
         now >= self.attempted_at + WAIT_WITH_LOCKS_MAX / 2
             && now + 2 * WAIT_WITH_LOCKS_MAX < self.waiter.expires
-            && self.parts.iter().all(|part| part.transaction.kept_replies().next().is_none())
     }
 
     pub(super) fn has_many_keys(&self) -> bool {
@@ -230,6 +235,7 @@ impl Client {
         }
         Client {
             is_contended: self.is_contended,
+            age: self.age,
             holds: self.holds,
             may_be_repeated: self.may_be_repeated,
             pauses: self.pauses,

@@ -1,7 +1,7 @@
-//! Limits the transactions that this node runs on one key at a time (decision 32).
+//! Limits the transactions that this node runs on one key at a time (decision 98).
 //!
-//! All locks are exclusive, so more attempts would only wait in the key's shard, with locks in
-//! other shards. Here they wait without locks, messages or log entries.
+//! All locks are exclusive, so more of them would only wait in the key's shard, and keep keys of
+//! other shards. Here they wait without keys or messages.
 
 use flotilla_types::Key;
 use std::collections::{BTreeMap, BTreeSet};

@@ -12,6 +12,7 @@ mod key_queue;
 #[cfg(test)]
 mod model;
 mod read;
+mod reserving;
 mod shared_part;
 mod space;
 #[cfg(test)]
@@ -22,12 +23,14 @@ use crate::turn::effect::{ReplyTo, Waiter};
 use crate::turn::{Context, FollowUp, Turn};
 use attempt::{Attempt, RESOLVE_TIMEOUT};
 use client::Client;
+use flotilla_protocol::age::AgeClock;
 use flotilla_protocol::call::Privileges;
-use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
-use flotilla_protocol::transaction::{Part, ShardReply, ShardWrite, TransactionId};
+use flotilla_protocol::request::{Cause, Failure, FailureReason, Reply, Request};
+use flotilla_protocol::transaction::{Part, ShardRead, ShardReply, ShardWrite, TransactionId};
 use flotilla_types::{Feature, GroupId, IdMap, Instant, Transaction, planted_bug};
 use key_queue::{KeyQueue, QueuePosition};
 use read::{Progress, Read};
+use reserving::Reserving;
 use space::Space;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -41,8 +44,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(30);
 /// Whether a request would reach the leader of a group.
 type HasRoute<'a> = &'a dyn Fn(GroupId) -> bool;
 
-/// Each client is in one place: parked, waiting for space or for its keys, or in a run, a read or
-/// an attempt.
+/// Each client is in one place: parked, waiting for space or for its keys, reserving, or in a run,
+/// a read or an attempt.
 #[derive(Debug, Default)]
 pub(crate) struct Coordinator {
     run: u64,
@@ -54,6 +57,11 @@ pub(crate) struct Coordinator {
     /// Transactions in one shard that may need more space.
     runs: BTreeMap<u64, Client>,
     reads: BTreeMap<u64, Box<Read>>,
+    ages: AgeClock,
+    reserving: BTreeMap<u64, Reserving>,
+    /// Those of `reserving` that have all their keys, and those that a shard has refused.
+    granted: Vec<u64>,
+    refused: Vec<(u64, Failure)>,
     attempts: BTreeMap<u64, Box<Attempt>>,
     /// The ids of `attempts`.
     ids: BTreeSet<TransactionId>,
@@ -119,7 +127,8 @@ impl Coordinator {
         if let Some(group) = only_shard_of_write(&transaction, cx) {
             let fingerprint = client::fingerprint_of(&transaction);
             let step = ShardWrite::Run(Part { transaction, fingerprint, value_bytes_max: 0 });
-            let request = Request::WriteShard(group, Arc::new(step)).with_privileges(holds);
+            let request =
+                Request::WriteShard(group, Arc::new(step)).with_privileges(holds.at_shard());
             return turn.follow_ups.push(FollowUp::Send { waiter, request });
         }
         let mut client = Client::new(waiter, transaction, cx);
@@ -133,17 +142,18 @@ impl Coordinator {
 
     fn start_or_park(
         &mut self,
-        client: Client,
+        mut client: Client,
         has_route: HasRoute,
         cx: &Context,
         turn: &mut Turn,
     ) {
         match client.groups.iter().find(|group| !has_route(**group)) {
-            Some(group) => self.parked.push(Parked {
-                failure: Failure::no_leader(*group),
-                client,
-                not_before: cx.now.instant,
-            }),
+            Some(&group) => {
+                client.tell_shards(ShardRead::Release, cx.now.instant, turn);
+                client.holds.reservation = None;
+                let failure = Failure::no_leader(group);
+                self.parked.push(Parked { failure, client, not_before: cx.now.instant });
+            }
             None => self.start(client, cx, turn),
         }
     }
@@ -160,7 +170,7 @@ impl Coordinator {
             client.send(
                 task,
                 0,
-                request.with_privileges(client.holds),
+                request.with_privileges(client.holds.at_shard()),
                 client.waiter.expires,
                 turn,
             );
@@ -168,16 +178,20 @@ impl Coordinator {
         } else if client.is_read_only && !client.is_contended {
             let task = turn.next_number();
             self.reads.insert(task, Box::new(Read::begin(task, client, turn)));
-        } else if client.has_grown || client.holds.reservation.is_some() || client.has_many_keys() {
-            // It has waited for its keys before. The transactions in their queues may now wait for
-            // its space, or for its reserved keys. Queues for very many keys would stall the loop.
+        } else if client.has_grown
+            || client.holds.is_try
+            || client.holds.reservation.is_some()
+            || client.has_many_keys()
+        {
+            // A try does not wait. The transactions in the queues may wait for its space, or for
+            // its reserved keys. Queues for very many keys would stall the loop.
             let place = self.key_queue.join(std::iter::empty());
-            self.start_attempt(client, place, cx, turn);
+            self.try_or_reserve(client, place, cx, turn);
         } else {
             let keys = client.parts.iter().flat_map(|part| part.transaction.keys());
             let place = self.key_queue.join(keys);
             if self.key_queue.may_run(&place) {
-                return self.start_attempt(client, place, cx, turn);
+                return self.try_or_reserve(client, place, cx, turn);
             }
             // The other half of its time is for the attempt.
             let until = cx.now.instant + (client.waiter.expires - cx.now.instant) / 2;
@@ -185,7 +199,7 @@ impl Coordinator {
         }
     }
 
-    fn start_attempt(
+    fn try_or_reserve(
         &mut self,
         mut client: Client,
         place: QueuePosition,
@@ -193,6 +207,20 @@ impl Coordinator {
         turn: &mut Turn,
     ) {
         client.attempted_at = cx.now.instant;
+        if client.is_contended && cx.control.allows(Feature::Ages) {
+            self.reserve(client, place, cx.now.instant, turn);
+        } else {
+            self.start_attempt(client, place, cx, turn);
+        }
+    }
+
+    fn start_attempt(
+        &mut self,
+        client: Client,
+        place: QueuePosition,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
         self.last_number += 1;
         let id = TransactionId { coordinator: cx.me, run: self.run, number: self.last_number };
         let attempt =
@@ -206,11 +234,12 @@ impl Coordinator {
             self.key_queue.leave(place);
             self.space.push(client);
         } else {
-            self.start_attempt(client, place, cx, turn);
+            self.try_or_reserve(client, place, cx, turn);
         }
     }
 
-    fn start_waiting(&mut self, cx: &Context, turn: &mut Turn) {
+    pub(crate) fn start_waiting(&mut self, cx: &Context, turn: &mut Turn) {
+        self.start_granted(cx, turn);
         // A backup pauses writes to find a moment without locks.
         while !cx.is_paused()
             && let Some((Queued { mut client, .. }, place)) = self.key_queue.pop()
@@ -277,16 +306,18 @@ impl Coordinator {
             let Reply::Shard(ShardReply::Read { stamp, vote }) = reply else {
                 return self.retry_or_fail(read.client, Some(reply), cx, turn);
             };
-            match read.handle_reply(task, participant, stamp, vote, turn) {
+            match read.handle_reply(task, participant, stamp, vote, cx.now.instant, turn) {
                 Progress::Reading => {
                     self.reads.insert(task, read);
                 }
                 Progress::Complete => read.answer(turn),
                 Progress::Contended => {
-                    read.client.is_contended = true;
-                    self.retry_or_fail(read.client, None, cx, turn);
+                    let refusal = Reply::Failed(Failure::busy(Cause::KeysInUse));
+                    self.retry_or_fail(read.client, Some(refusal), cx, turn);
                 }
             }
+        } else {
+            self.handle_grant(task, reply, cx.now.instant);
         }
         self.start_waiting(cx, turn);
     }
@@ -367,7 +398,11 @@ impl Coordinator {
         let now = cx.now.instant;
         let is_locked =
             matches!(refusal, Some(Reply::Failed(Failure { reason: FailureReason::Locked, .. })));
-        let was_holder = is_locked && client.holds.reservation.take().is_some();
+        if !is_locked && !client.holds.is_try {
+            // Some prepares may not have arrived.
+            client.tell_shards(ShardRead::Release, now, turn);
+        }
+        let was_holder = !client.holds.is_try && client.holds.reservation.take().is_some();
         match refusal {
             // Less time would only turn a certain outcome into an unknown one.
             None if client.waiter.expires <= now + RETRY_PAUSE => {
@@ -382,12 +417,9 @@ impl Coordinator {
                     return None;
                 }
             }
-            Some(Reply::Failed(Failure { reason: FailureReason::Locked, .. }))
-                if was_holder || (!client.is_contended && !client.is_read_only) =>
-            {
-                client.is_contended = true
+            Some(Reply::Failed(failure)) if is_locked => {
+                client = self.handle_locked(client, failure, was_holder, now, turn)?
             }
-            Some(_) if is_locked && client.may_wait() && client.may_wait_again(now) => {}
             Some(Reply::Failed(failure)) => {
                 self.park_or_fail(client, failure, now, turn);
                 return None;
@@ -399,6 +431,35 @@ impl Coordinator {
         }
         turn.stats.transaction_retries += 1;
         Some(client)
+    }
+
+    /// Like [`Coordinator::handle_refusal`], for a client whose keys were in use.
+    fn handle_locked(
+        &mut self,
+        mut client: Client,
+        mut failure: Failure,
+        was_holder: bool,
+        now: Instant,
+        turn: &mut Turn,
+    ) -> Option<Client> {
+        // A run or a read is refused only after its wait, or for a holder that is stuck.
+        let has_waited = failure.cause() != Some(Cause::KeysInUse)
+            && !client.is_contended
+            && (client.is_read_only || client.groups.len() == 1);
+        let may_retry =
+            !has_waited && (was_holder || !client.is_contended || client.may_wait_again(now));
+        if client.holds.is_try && !has_waited {
+            failure = Failure::busy(Cause::KeysInUse);
+        } else if was_holder && client.age.is_some() && client.attempted_at == now {
+            // With local leaders, it could go round without end.
+            self.park(client, failure, now, turn);
+            return None;
+        } else if may_retry && now + RETRY_PAUSE < client.waiter.expires {
+            client.is_contended = true;
+            return Some(client);
+        }
+        client.fail(failure, turn);
+        None
     }
 
     fn park_or_fail(
@@ -417,6 +478,10 @@ impl Coordinator {
             }
             _ => return client.fail(failure, turn),
         };
+        self.park(client, failure, not_before, turn);
+    }
+
+    fn park(&mut self, mut client: Client, failure: Failure, not_before: Instant, turn: &mut Turn) {
         client.permit = None;
         self.parked.push(Parked { client, not_before, failure });
         turn.stats.transaction_retries += 1;
@@ -424,6 +489,7 @@ impl Coordinator {
 
     pub(crate) fn tick(&mut self, has_route: HasRoute, cx: &Context, turn: &mut Turn) {
         let now = cx.now.instant;
+        self.tick_reservations(now, turn);
         self.retry_parked(has_route, cx, turn);
         self.expire_reads(now, turn);
         for (task, mut attempt) in std::mem::take(&mut self.attempts) {

@@ -5,9 +5,11 @@ use super::client::Client;
 use crate::turn::Turn;
 use flotilla_protocol::request::{Reply, Request};
 use flotilla_protocol::transaction::{Part, ShardRead, ShardReply, Vote};
+use flotilla_types::{Check, Expected, Instant};
 use std::sync::Arc;
 
-/// If the keys change in each round, the transaction locks them.
+/// If the keys change in each round, the transaction has lost its try. That happens earlier if the
+/// rounds have taken a quarter of its time.
 const ROUNDS_MAX: usize = 4;
 
 #[derive(Debug)]
@@ -75,6 +77,7 @@ impl Read {
         participant: usize,
         stamp: u128,
         vote: Option<Vote>,
+        now: Instant,
         turn: &mut Turn,
     ) -> Progress {
         if let Some(vote) = vote {
@@ -82,13 +85,28 @@ impl Read {
             self.has_changed = true;
         }
         self.missing -= 1;
+        let is_slow = self.rounds > 1
+            && 3 * (now - self.client.attempted_at) >= self.client.waiter.expires - now;
         match self.missing {
-            0 if !self.has_changed || self.seen.len() == 1 => return Progress::Complete,
-            0 if self.rounds == ROUNDS_MAX => return Progress::Contended,
+            0 if !self.has_changed || self.seen.len() == 1 || self.is_decided() => {
+                return Progress::Complete;
+            }
+            0 if self.rounds == ROUNDS_MAX || is_slow => return Progress::Contended,
             0 => self.begin_round(task, turn),
             _ => {}
         }
         Progress::Reading
+    }
+
+    /// One round is enough for the checks of an executor. It has seen their versions before, and a
+    /// key never gets one twice. So those that still hold have all held when the round began.
+    fn is_decided(&self) -> bool {
+        let parts = || self.client.parts.iter().map(|part| &part.transaction);
+        let is_version = |check: &Check| matches!(check.expected, Expected::Version(_));
+        self.client.holds.is_try
+            && parts().all(|part| part.operations().next().is_none())
+            && (self.seen.iter().any(|(_, vote)| !vote.holds)
+                || parts().flat_map(|part| &part.checks).all(is_version))
     }
 
     pub(super) fn answer(self, turn: &mut Turn) {

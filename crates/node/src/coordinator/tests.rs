@@ -74,7 +74,8 @@ fn read_asks_again_for_a_value_that_was_not_kept_and_never_lacks_it() {
         let waiter = Waiter::new(ReplyTo::Local(ReplyId(1)), at(10).instant);
         let mut client = Client::new(waiter, Transaction::of(gets.into()), &cx);
         client.is_contended = true;
-        coordinator.start(client, &cx, &mut turn);
+        let place = coordinator.key_queue.join(std::iter::empty());
+        coordinator.start_attempt(client, place, &cx, &mut turn);
         let task = *coordinator.attempts.keys().next().expect("an attempt");
         for (shard, reply) in
             [(0, vote(OperationResult::Absent)), (1, vote(OperationResult::NotKept)), (1, answer)]

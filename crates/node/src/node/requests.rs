@@ -105,6 +105,7 @@ impl Node {
 
     pub(super) fn pause(&mut self, ms: u32) {
         self.cx.paused_until = self.cx.now.instant + Duration::from_millis(ms.into());
+        self.coordinator.start_waiting(&self.cx, &mut self.turn);
         self.release_held();
     }
 
@@ -153,7 +154,7 @@ fn for_new_owner(request: Request, relief: Relief) -> Option<Request> {
     match request {
         Request::WriteShard(_, ref step) if let ShardWrite::Run(part) = &**step => {
             // A reservation is only valid at its shard.
-            let privileges = Privileges { reservation: None, relief };
+            let privileges = Privileges { relief, ..Privileges::default() };
             Some(
                 Request::Transaction(Box::new(part.transaction.clone()))
                     .with_privileges(privileges),

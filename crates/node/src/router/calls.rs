@@ -8,7 +8,7 @@ use crate::turn::{Context, Turn};
 use bytes::Bytes;
 use flotilla_protocol::call::{CallJob, RoutedCall};
 use flotilla_protocol::request::{Failure, FailureReason, Reply};
-use flotilla_types::{Instant, Outcome};
+use flotilla_types::{GroupId, Instant, Outcome};
 use std::collections::BTreeMap;
 
 #[derive(Debug, Default)]
@@ -20,7 +20,9 @@ pub(crate) struct Calls {
 struct Running {
     waiter: Waiter,
     has_receipt: bool,
-    /// Since when this node no longer leads the shard of its ticket.
+    /// The shard that it was routed to.
+    group: Option<GroupId>,
+    /// Since when this node no longer leads that shard.
     deposed_at: Option<Instant>,
 }
 
@@ -30,12 +32,18 @@ impl Calls {
     }
 
     /// The executor limits the number and the bytes of its calls.
-    pub(crate) fn begin(&mut self, waiter: Waiter, call: RoutedCall, turn: &mut Turn) {
+    pub(crate) fn begin(
+        &mut self,
+        group: Option<GroupId>,
+        waiter: Waiter,
+        call: RoutedCall,
+        turn: &mut Turn,
+    ) {
         let id = turn.next_number();
         let Waiter { expires, ticket, recipient, .. } = waiter.clone();
         let RoutedCall { key, body, has_receipt, may_write, .. } = call;
         let waiter = Waiter { may_write, ..waiter };
-        self.running.insert(id, Running { waiter, has_receipt, deposed_at: None });
+        self.running.insert(id, Running { waiter, has_receipt, group, deposed_at: None });
         turn.effects.calls.push(CallJob { id, key, body, expires, ticket, recipient });
     }
 
@@ -50,7 +58,7 @@ impl Calls {
         if waiter.dismiss_if_abandoned(cx) {
             return turn.answer(waiter.to, Reply::Failed(Failure::client_left()));
         }
-        self.begin(waiter, call, turn);
+        self.begin(None, waiter, call, turn);
     }
 
     pub(crate) fn handle_ended(&mut self, id: u64, reply: Result<Bytes, Failure>, turn: &mut Turn) {
@@ -62,8 +70,8 @@ impl Calls {
     /// A former leader may be cut off from the new one. The sessions of its calls can go there.
     pub(super) fn give_up_deposed(&mut self, local: Local, now: Instant, turn: &mut Turn) {
         let is_over = |call: &mut Running| {
-            let Some(ticket) = call.waiter.ticket else { return false };
-            if local.replica_of(ticket.group).is_some_and(|replica| replica.is_leader) {
+            let Some(group) = call.waiter.ticket.and(call.group) else { return false };
+            if local.replica_of(group).is_some_and(|replica| replica.is_leader) {
                 call.deposed_at = None;
                 return false;
             }

@@ -161,7 +161,7 @@ impl Router {
         turn: &mut Turn,
     ) {
         let group = group_of(&request, cx);
-        if waiter.ticket.is_some_and(|ticket| ticket.group != group) {
+        if waiter.ticket.is_some_and(|ticket| ticket.group != group) && !request.is_guest() {
             return turn.moved(waiter, request, 0);
         }
         if waiter.dismiss_if_abandoned(cx) {

@@ -86,7 +86,8 @@ impl Router {
         if can_recover {
             // The node of a relayed request can try another relay.
             let has_relay = || waiter.is_of_peer() || self.route_of(*group, local, cx).is_some();
-            return is_superseded || (silence.is_some() && (has_other_route() || has_relay()));
+            return is_superseded
+                || (silence.is_some() && (request.is_guest() || has_other_route() || has_relay()));
         }
         // Nothing would stop the executor from committing a call after its client has got an error.
         if !request.is_write() || request.call().is_some() {
@@ -121,14 +122,14 @@ impl Router {
 
     fn expire_parked(&mut self, cx: &Context, turn: &mut Turn) {
         // A prepare or a reservation does not wait for a leader, because it blocks keys of other
-        // shards. A watch has other shards too.
+        // shards. A watch has other shards too, and a guest needs no home.
         let is_over = |Parked { waiter, request, not_before }: &mut Parked| {
             // The large parts of one transaction may not fit into a link together, in any attempt.
             let is_paused =
                 *not_before > Instant::ZERO && cx.now.instant < *not_before + RESEND_TIME_MAX;
             let blocks_keys = request.prepare().is_some() || request.is_reservation();
             let must_end = blocks_keys && !(is_paused && request.is_large());
-            waiter.expires <= cx.now.instant || must_end || request.is_watch()
+            waiter.expires <= cx.now.instant || must_end || request.is_watch() || request.is_guest()
         };
         for (group, parked) in &mut self.parked {
             for late in parked.extract_if(.., is_over) {

@@ -54,6 +54,7 @@ use crate::turn::{Context, ScanPartRequest, Turn};
 use budget::Usage;
 use bytes::Bytes;
 use flotilla_control::ControlCommand;
+use flotilla_protocol::home::HomeTable;
 use flotilla_storage::log::LogRecord;
 use flotilla_types::{GroupId, Instant, LogIndex, Rng, Term};
 use leadership::hand_over::HandOvers;
@@ -92,6 +93,7 @@ pub(crate) struct Shards {
     reads: Reads,
     scans: ScanParts,
     cursors: Cursors,
+    homes: HomeTable,
     watches: Watches,
     migrations: Migrations,
     transfers: Transfers,

@@ -36,6 +36,7 @@ impl Shards {
             apply: ApplyQueue::default(),
             scans: ScanParts::default(),
             cursors: Default::default(),
+            homes: Default::default(),
             watches: Default::default(),
             migrations: Migrations::default(),
             scrubs: Scrubs::new(cx.now.instant),

@@ -20,8 +20,8 @@ pub(super) enum Remedy {
     Reserve(usize),
     /// The call waits on its client's node, where it is counted already.
     Pause(Duration),
-    /// The call goes to the leader of its first key. It must not fail for a hot key that it does
-    /// not use, or for a slow node that has its verdict by now (decision 95).
+    /// The call goes to the leader of its first key. It must not fail for its home, or for a slow
+    /// node that has its verdict by now (decision 98).
     DropRoute,
     /// The call asks to pass a quota or a low disk, because it puts a job back.
     ReturnJob,
@@ -86,6 +86,9 @@ impl Attempts {
         assert_eq!(failure.outcome, Outcome::NotApplied, "a call that may have written ran again");
         match failure.cause() {
             Some(Cause::ClientLeft) => return None,
+            _ if call.is_away() => return Some(Remedy::DropRoute),
+            // Its commands can run as a transaction.
+            Some(Cause::FullExecutor) if call.hints.has_lost => return None,
             Some(Cause::FullExecutor)
                 if now < *self.pause_until.get_or_insert(now + MEMORY_WAIT_MAX) =>
             {
@@ -93,9 +96,7 @@ impl Attempts {
             }
             _ => {}
         }
-        let has_foreign_route =
-            call.route.as_ref().is_some_and(|route| call.keys().all(|key| key != *route));
-        if self.may_reroute && (has_foreign_route || failure.reason == FailureReason::Locked) {
+        if self.may_reroute && failure.reason == FailureReason::Locked {
             self.may_reroute = false;
             self.pause_until = None;
             return Some(Remedy::DropRoute);

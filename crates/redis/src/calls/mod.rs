@@ -85,6 +85,9 @@ pub(crate) async fn send(
     let may_reroute = !is_read && origin != Origin::Blocked;
     let mut running = if may_reroute { service.begin_write(|| request.keys()) } else { None };
     request.route = running.as_ref().and_then(|write| write.route().cloned());
+    if may_reroute {
+        service.choose_home(request);
+    }
     let recipient = presence.recipient_of(request);
     let mut attempts = Attempts::new(timeout_of(node, request), may_reroute, node.now());
     let mut space = LARGE_CALL_BYTES + request.commands.len() * SHORT_REPLY_BYTES;
@@ -105,7 +108,12 @@ pub(crate) async fn send(
             None => break result,
             Some(Remedy::AddScripts) => request.scripts = scripts.texts(),
             Some(Remedy::ReturnJob) => (request.returns_job, request.route) = (true, None),
-            Some(Remedy::DropRoute) => (request.route, running) = (None, None),
+            Some(Remedy::DropRoute) => {
+                if let Err(failure) = &result {
+                    service.note_refusal_of_route(request, failure);
+                }
+                (request.route, running) = (None, None)
+            }
             Some(Remedy::Pause(time)) => node.sleep(time).await,
             Some(Remedy::Reserve(bytes)) => {
                 space = bytes;
@@ -118,7 +126,10 @@ pub(crate) async fn send(
             }
         }
     };
-    request.route = None;
+    if let Ok(CallReply::Done(answer)) = &result {
+        service.learn_home(request, &answer.notes);
+    }
+    (request.route, request.hints) = Default::default();
     match &result {
         Ok(_) => running.iter().for_each(RunningWrite::note_success),
         Err(failure) if failure.cause() == Some(Cause::ClientLeft) => presence.cut_short(),
@@ -152,7 +163,7 @@ async fn send_write(
     session: &Session<'_>,
 ) -> Result<CallReply, Failure> {
     let node = &*session.service.node;
-    let has_reader = !session.presence.has_lost_reader();
+    let has_reader = !(session.presence.has_lost_reader() && request.may_take_items());
     if node.allows(Feature::Sessions) {
         // A blocked command may have begun at format level 2.
         request.receipt = None;
@@ -175,6 +186,7 @@ fn log_notes(notes: Vec<Note>, session: &Session<'_>) {
     let user = session.user.name();
     for note in notes {
         match note {
+            Note::Home { .. } => {}
             Note::Denied(command) => session.user.audit(&command, 403),
             Note::Log { level: 0 | 1, text } => {
                 tracing::debug!(target: LOG_TARGET, user, ?text, "a script logs")

@@ -1,19 +1,23 @@
 //! `MULTI`, `EXEC` and `WATCH`. The queued commands become one transaction, and the versions of the
-//! watched keys its checks. If one of the commands needs an executor, they become one call.
+//! watched keys its checks. If a command needs an executor, or the keys are busy, they are a call.
 
 mod histories;
 
 use crate::calls::{self, Origin};
 use crate::command_memory::too_large;
 use crate::error::BatchError;
+use crate::pipeline::group::is_small;
+use crate::requests::Tried;
 use crate::{Service, Session};
 use bytes::Bytes;
 use flotilla_api::redis::{ARGUMENTS_MAX, Value};
 use flotilla_commands::{Command, ConnectionCommand, Flags, Invocation, Parsed, PubSubCommand};
 use flotilla_feed::Histories;
 use flotilla_types::{
-    Check, Expected, Feature, Key, Operation, OperationResult, Space, Transaction, planted_bug,
+    Check, Expected, Feature, IdMap, Key, Operation, OperationResult, Space, Transaction,
+    planted_bug,
 };
+use futures_util::future::try_join_all;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// How often `EXEC` starts again because a key of an `MSETNX` was created or deleted meanwhile.
@@ -194,7 +198,14 @@ impl Multi {
         heads.retain(|head| !self.watched.contains_key(head.key()));
         let is_exact = service.node.allows(Feature::RecentRemovals);
         let read = if is_exact { Operation::Watch } else { Operation::Head };
-        let found = read_with(read, heads.iter().map(Operation::key), service).await?;
+        // Each shard is read once. A read of all at one moment would need locks on busy keys.
+        let slots = service.node.slots();
+        let mut by_shard: IdMap<_, Vec<&Key>> = IdMap::new();
+        for key in heads.iter().map(Operation::key) {
+            by_shard.entry(slots.shard_of(key)).or_default().push(key);
+        }
+        let reads = by_shard.values().map(|keys| read_with(read, keys.iter().copied(), service));
+        let found = BTreeMap::from_iter(try_join_all(reads).await?.into_iter().flatten());
         self.grow(found.len(), found.keys().map(|key| key.as_bytes().len()).sum(), service)?;
         let absent = found.iter().filter(|(_, expected)| **expected == Expected::Exists(false));
         let absent: Vec<Key> = absent.map(|(key, _)| key.clone()).collect();
@@ -217,16 +228,40 @@ impl Multi {
         if !self.histories.is_empty() && Box::pin(self.has_appeared(session.service)).await? {
             return Ok(None);
         }
-        let Multi { watched, queue, needs_executor, .. } = self;
-        let queue = queue.unwrap_or_default();
-        if needs_executor {
-            return exec_as_call(queue, watched, session).await;
-        }
         let service = session.service;
-        let commands: Vec<Parsed> = queue.into_iter().map(|queued| queued.parsed).collect();
-        let conditional: Vec<Key> = commands.iter().flat_map(conditional_keys).cloned().collect();
-        let watches: Vec<Check> =
-            watched.into_iter().map(|(key, expected)| Check { key, expected }).collect();
+        let is_small = is_small(&self);
+        let Multi { watched, queue, needs_executor, .. } = self;
+        let mut queue = queue.unwrap_or_default();
+        let watches =
+            Vec::from_iter(watched.into_iter().map(|(key, expected)| Check { key, expected }));
+        if needs_executor {
+            let result = exec_as_call(&mut queue, &watches, false, session).await;
+            return replies_of_call(result, queue, service);
+        }
+        let parsed = || queue.iter().map(|queued| &queued.parsed);
+        let conditional: Vec<Key> = parsed().flat_map(conditional_keys).cloned().collect();
+        if is_small && conditional.is_empty() {
+            let then = parsed().flat_map(Parsed::operations).cloned().collect();
+            let transaction = Transaction { checks: watches.clone(), ..Transaction::of(then) };
+            match service
+                .try_transaction(transaction)
+                .await
+                .map_err(|failure| service.failure_reply(failure))?
+            {
+                Tried::Done(result) => {
+                    let replies =
+                        || with_replies(into_parsed(queue), &result.results, |_| true, service);
+                    return Ok(result.succeeded.then(replies));
+                }
+                Tried::Busy { has_lost } => {
+                    match exec_as_call(&mut queue, &watches, has_lost, session).await {
+                        Err(error) if error.is_refusal_of_call() => {}
+                        result => return replies_of_call(result, queue, service),
+                    }
+                }
+            }
+        }
+        let commands = into_parsed(queue);
         for _ in 0..TRIES_MAX {
             // A transaction has one set of checks. So each `MSETNX` is decided here, and the checks
             // confirm that.
@@ -256,14 +291,32 @@ impl Multi {
     }
 }
 
-async fn exec_as_call(
-    mut queue: Vec<Queued>,
-    watched: BTreeMap<Key, Expected>,
-    session: &mut Session<'_>,
+fn into_parsed(queue: Vec<Queued>) -> Vec<Parsed> {
+    queue.into_iter().map(|queued| queued.parsed).collect()
+}
+
+fn replies_of_call(
+    result: Result<(), BatchError>,
+    queue: Vec<Queued>,
+    service: &Service,
 ) -> Result<Option<Vec<Parsed>>, Value> {
+    match result {
+        Ok(()) => Ok(Some(into_parsed(queue))),
+        Err(BatchError::WatchFailed) => Ok(None),
+        Err(error) => Err(error.reply(service)),
+    }
+}
+
+/// Takes the words of the commands with keys. If the call runs, replaces them with their replies.
+async fn exec_as_call(
+    queue: &mut [Queued],
+    watches: &[Check],
+    has_lost: bool,
+    session: &mut Session<'_>,
+) -> Result<(), BatchError> {
     let mut commands = Vec::new();
     let mut sent = Vec::new();
-    for Queued { command, words, parsed, .. } in &mut queue {
+    for Queued { command, words, parsed, .. } in queue {
         match parsed {
             Parsed::Keys(_) | Parsed::SetIfAbsent(_) | Parsed::NeedsExecutor => {
                 sent.push(Some(parsed))
@@ -280,7 +333,8 @@ async fn exec_as_call(
         commands.push(Invocation { command, words: std::mem::take(words) });
     }
     let mut request = session.call_of(commands);
-    for (key, expected) in watched {
+    request.hints.has_lost = has_lost;
+    for Check { key, expected } in watches.iter().cloned() {
         let version = if let Expected::Version(version) = expected { Some(version) } else { None };
         if let Expected::AbsentSince(version) = expected {
             request.absent_since.push((key.clone(), version));
@@ -288,18 +342,14 @@ async fn exec_as_call(
         request.watched.push((key, version));
     }
     planted_bug!(session.service.node, WatchedKeysNotSent, request.watched.clear());
-    let mut values = match calls::run(&mut request, Origin::Multi, session).await {
-        Ok(values) => values.into_iter(),
-        Err(BatchError::WatchFailed) => return Ok(None),
-        Err(error) => return Err(error.reply(session.service)),
-    };
+    let mut values = calls::run(&mut request, Origin::Multi, session).await?.into_iter();
     for parsed in sent {
         let value = values.next().expect("each command has a reply");
         if let Some(parsed) = parsed {
             *parsed = Parsed::Reply(value);
         }
     }
-    Ok(Some(queue.into_iter().map(|queued| queued.parsed).collect()))
+    Ok(())
 }
 
 /// The keys of an `MSETNX`. Other commands have none.

@@ -1,7 +1,7 @@
 //! Joins consecutive `MULTI`s and commands on several shards (decision 91).
 //!
 //! Joined members take effect at one moment: as a transaction, or as a call if they need an
-//! executor or have a hot key. If that is refused, they run one by one, and each stays whole.
+//! executor or have busy keys. If that is refused, they run one by one, and each stays whole.
 
 use super::Pipeline;
 use crate::calls::{self, Origin};
@@ -9,6 +9,7 @@ use crate::dispatch::Accepted;
 use crate::error::BatchError;
 use crate::multi::Multi;
 use crate::multi::Queued;
+use crate::requests::Tried;
 use crate::{Replies, Session, Transport, TransportError};
 use bytes::Bytes;
 use flotilla_api::redis::Value;
@@ -101,7 +102,7 @@ fn commands_of(members: &[Member]) -> impl Iterator<Item = &Queued> {
     members.iter().flat_map(|member| &member.commands)
 }
 
-fn is_small(multi: &Multi) -> bool {
+pub(crate) fn is_small(multi: &Multi) -> bool {
     multi.cost_in_operations() <= MEMBER_OPERATIONS_MAX && multi.bytes() <= MEMBER_BYTES_MAX
 }
 
@@ -232,7 +233,7 @@ impl Pipeline<'_> {
             .begin(first.exec.as_ref().map_or(&first.commands[0].words, |exec| &exec.words));
         let presence = Rc::clone(&session.presence);
         let mut result = presence.poll_during(pin!(run_at_once(members, session)), transport).await;
-        if members.len() > 1 && result.as_ref().is_err_and(is_refusal) {
+        if members.len() > 1 && result.as_ref().is_err_and(BatchError::is_refusal) {
             return Ok(false);
         }
         self.result_bytes += result.iter().flatten().map(reply_bytes).sum::<usize>();
@@ -272,11 +273,6 @@ impl Group {
     }
 }
 
-/// Whether nothing was applied, and the commands may succeed in another form.
-fn is_refusal(error: &BatchError) -> bool {
-    error.may_succeed_alone(2) || error.lacks_space()
-}
-
 async fn run_at_once(
     members: &[Member],
     session: &mut Session<'_>,
@@ -286,22 +282,20 @@ async fn run_at_once(
         _ => None,
     });
     let Some(plans) = plans.collect::<Option<Vec<&Plan>>>() else {
-        return run_as_call(members, session).await;
+        return run_as_call(members, false, session).await;
     };
     let service = session.service;
     let operations = || plans.iter().flat_map(|plan| &plan.operations);
-    let is_write = operations().any(|operation| operation.mutation().is_some());
-    let keys = || operations().map(|operation| operation.key().clone());
-    let mut running = if is_write { service.begin_write(keys) } else { None };
-    if running.take_if(|write| write.route().is_some()).is_some() {
-        match run_as_call(members, session).await {
-            // The limits of calls are lower.
-            Err(error) if is_refusal(&error) => {}
+    let transaction = || Transaction::of(operations().cloned().collect());
+    let results = match service.try_transaction(transaction()).await? {
+        Tried::Done(result) => result.results,
+        Tried::Busy { has_lost } => match run_as_call(members, has_lost, session).await {
+            Err(error) if error.is_refusal_of_call() => {
+                service.send(requests::transact(transaction())).await?.results
+            }
             result => return result,
-        }
-    }
-    let transaction = Transaction::of(operations().cloned().collect());
-    let results = service.send(requests::transact(transaction)).await?.results;
+        },
+    };
     let mut rest = &results[..];
     let reply_of = |plan: &&Plan| {
         let own = rest.split_off(..plan.operations.len()).expect("each operation has a result");
@@ -312,10 +306,12 @@ async fn run_at_once(
 
 async fn run_as_call(
     members: &[Member],
+    has_lost: bool,
     session: &mut Session<'_>,
 ) -> Result<Vec<Value>, BatchError> {
     let copy =
         |queued: &Queued| Invocation { command: queued.command, words: queued.words.clone() };
     let mut call = session.call_of(commands_of(members).map(copy).collect());
+    call.hints.has_lost = has_lost;
     Box::pin(calls::run(&mut call, Origin::Multi, session)).await
 }

@@ -11,7 +11,7 @@
 
 mod calls;
 mod gets;
-mod group;
+pub(crate) mod group;
 mod transactions;
 mod window;
 

@@ -16,6 +16,7 @@ mod applications;
 pub mod clients;
 mod commands;
 mod ending;
+mod hints;
 mod impatient;
 mod port;
 mod process;

@@ -151,6 +151,7 @@ fn is_sweep(transaction: &Transaction) -> bool {
 fn is_batch_of_pipeline(request: &Request) -> bool {
     let first_key = match request {
         Request::Call(call) if has_several_commands(&call.body) => call.key.as_ref(),
+        Request::Privileged(_, inner) => return is_batch_of_pipeline(inner),
         // Unlike the commit of an executor, it has no checks.
         Request::Transaction(batch) if batch.checks.is_empty() && batch.mutations().count() > 1 => {
             batch.keys().next()

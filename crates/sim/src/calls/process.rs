@@ -166,7 +166,7 @@ impl World {
         for (_, message) in &effects.messages {
             if let PeerMessage::Forward(forward) = message
                 && let Some(call) = forward.request.call()
-                && let Some(key) = &call.key
+                && let Some(key) = call.ticket_key.as_ref().or(call.key.as_ref())
                 && services.port.abandoned_queues.borrow().contains(key)
             {
                 services
@@ -254,7 +254,10 @@ impl World {
 
     fn carry_out(&mut self, host: HostNumber, output: Output) {
         match output {
-            Output::Request(request, timeout, recipient, reply) => {
+            Output::Request(mut request, timeout, recipient, reply) => {
+                if self.scenario.has_random_hints && !self.healed {
+                    super::hints::scramble(&mut request, &mut self.rng.clients);
+                }
                 let reply_id = self.add_waiter(Waiter::Service(reply), host);
                 self.trace.note(self.now, "service", &[reply_id], || {
                     format!("#{reply_id} on n{}: {request:?}", host + 1)

@@ -25,7 +25,7 @@ const ELECTION_ROUND_TRIPS: u32 = 4;
 /// Longer than any Redis command may take, with all its attempts.
 const REPLY_TIME_MAX: Duration = Duration::from_secs(60);
 /// On such links, `Scenario::may_refuse_busy_keys` applies.
-const LONG_ROUND_TRIP_MIN: Duration = Duration::from_millis(250);
+const LONG_ROUND_TRIP_MIN: Duration = Duration::from_millis(500);
 const STEP: Duration = Duration::from_millis(100);
 
 /// It is empty outside of [`World::run_with_promise`].

@@ -117,7 +117,7 @@ pub fn planted(fault: PlantedFault) -> (Family, &'static str) {
         DoneTooHigh => (Family::Calls, known_outcomes::PROPERTY),
         SessionNotInCheckpoint => (Family::Calls, replica_agreement::PROPERTY),
         MessageBeforeCommit => (Family::Calls, calls::MESSAGES),
-        ReservationsOutOfOrder => (Family::Calls, calls::PROGRESS),
+        ReservationsOutOfOrder | CommitWaitsWithReservation => (Family::Calls, calls::PROGRESS),
         LateConfirmationIgnored | HeardPeerTrusted | RelayNeedsReplica => {
             (Family::Networks, availability::PROPERTY)
         }

@@ -1,15 +1,14 @@
 //! Clients that time out or close their side, with and without a fault (decision 97).
 
-use super::driver::{quiet, run_for};
+use super::driver::{quiet, run_for, start_with_executors};
 use super::{GROUP, leader, seconds};
 use flotilla_api::redis::Value;
 use flotilla_gateway::Gateway;
 use flotilla_sim::calls::clients::{Client, words};
-use flotilla_sim::calls::{Calls, ONE_WRITER, ORDER_FORMS};
+use flotilla_sim::calls::{ONE_WRITER, ORDER_FORMS};
 use flotilla_sim::injection::Ending;
 use flotilla_sim::machine::network::HostNumber;
-use flotilla_sim::trace::Lines;
-use flotilla_sim::world::{Load, World};
+use flotilla_sim::world::World;
 use flotilla_types::PlantedFault;
 use futures_util::future::{join, select};
 use std::cell::Cell;
@@ -32,15 +31,7 @@ enum Fault {
 fn start(hosts: usize, plant: Option<PlantedFault>) -> World {
     let mut scenario = quiet(hosts, 6);
     scenario.node.fault = plant;
-    let mut world = World::new(1, scenario, Lines::Dropped);
-    world.healed = true;
-    world.load = Load::Nothing;
-    let calls = Calls::default();
-    calls.has_usual_sizes.set(true);
-    world.calls = Some(Rc::new(calls));
-    world.stop_calls();
-    run_for(&mut world, seconds(20));
-    world
+    start_with_executors(1, scenario)
 }
 
 /// Begins the fault of the first node, calls `meanwhile`, and ends the fault after `time`.
@@ -125,7 +116,7 @@ fn checker_finds_writes_that_outlive_their_clients() {
 /// The thread of a connection may run only after the node's loop, when both wake up.
 #[test]
 fn write_that_was_read_before_a_pause_waits_for_news_of_its_client() {
-    let mut world = start(1, None);
+    let mut world = start(3, None);
     let end = world.now + seconds(2);
     world.hosts[0].paused_until = end;
     world.run_until(end + Duration::from_millis(1));

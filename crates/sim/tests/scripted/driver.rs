@@ -4,11 +4,13 @@ use super::seconds;
 use flotilla_node::{Event, ReplyId};
 use flotilla_protocol::keyspace::even_range;
 use flotilla_protocol::request::{Reply, Request};
+use flotilla_sim::calls::Calls;
 use flotilla_sim::machine::network::HostNumber;
 use flotilla_sim::scenario::Scenario;
 use flotilla_sim::trace::Lines;
 use flotilla_sim::world::{Load, ReplySlot, Waiter, World};
 use flotilla_types::{Change, Key, Mutation, Operation, Slots, Transaction};
+use std::rc::Rc;
 use std::time::Duration;
 
 const STEP: Duration = Duration::from_millis(2);
@@ -22,6 +24,16 @@ pub(super) fn start(scenario: Scenario) -> World {
     world.healed = true;
     world.load = Load::Nothing;
     run_for(&mut world, seconds(15));
+    world
+}
+
+pub(super) fn start_with_executors(seed: u64, scenario: Scenario) -> World {
+    let mut world = World::new(seed, scenario, Lines::Dropped);
+    world.healed = true;
+    world.load = Load::Nothing;
+    world.calls.insert(Rc::new(Calls::default())).has_usual_sizes.set(true);
+    world.stop_calls();
+    run_for(&mut world, seconds(20));
     world
 }
 

@@ -2,10 +2,11 @@
 
 use super::driver::{increment_all, key_in, keys_in, quiet, run_for, send, start};
 use super::{GROUP, leader, request, seconds};
+use flotilla_protocol::age::Age;
 use flotilla_protocol::call::{RESERVATION_TIME, ReservationId};
 use flotilla_protocol::keyspace::{even_range, shard_of};
 use flotilla_protocol::request::{Reply, Request};
-use flotilla_protocol::transaction::{Part, ShardRead, ShardReply};
+use flotilla_protocol::transaction::{Part, Reserve, ShardRead, ShardReply};
 use flotilla_sim::machine::network::HostNumber;
 use flotilla_sim::world::{ReplySlot, World};
 use flotilla_types::{Check, Expected, Key, Mutation, Operation, OperationResult, Transaction};
@@ -22,7 +23,12 @@ fn key(shard: u32) -> Key {
 fn reserve(id: u64, key: &Key) -> Request {
     let transaction = Transaction::of(vec![Operation::Get(key.clone())]);
     let part = Part { transaction, fingerprint: 0, value_bytes_max: 100 };
-    let read = ShardRead::Reserve(ReservationId(id), part);
+    let read = ShardRead::ReserveByAge(Reserve {
+        id: ReservationId(id),
+        age: Age(id),
+        needs_rows: true,
+        part,
+    });
     Request::ReadShard(shard_of(key, SHARDS).group(), Arc::new(read))
 }
 

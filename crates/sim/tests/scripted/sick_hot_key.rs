@@ -1,16 +1,14 @@
 //! A hot key whose leader falls sick serves far fewer transactions than its clients send. They
 //! wait for the verdict, and get no error.
 
-use super::driver::{keys_in, quiet, run_for};
+use super::driver::{keys_in, quiet, run_for, start_with_executors};
 use super::{leader, seconds};
 use flotilla_gateway::Gateway;
 use flotilla_protocol::keyspace::even_range;
-use flotilla_sim::calls::Calls;
 use flotilla_sim::calls::clients::{Client, words};
 use flotilla_sim::machine::sickness::Sickness;
 use flotilla_sim::scenario::Scenario;
-use flotilla_sim::trace::Lines;
-use flotilla_sim::world::{Load, World};
+use flotilla_sim::world::World;
 use flotilla_types::{Rng, ShardId};
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -55,16 +53,6 @@ async fn transfer(client: Client, kinds: &[&str], mut rng: Rng, tally: Option<Rc
     }
 }
 
-fn start_with_executors(seed: u64, scenario: Scenario) -> World {
-    let mut world = World::new(seed, scenario, Lines::Dropped);
-    world.healed = true;
-    world.load = Load::Nothing;
-    world.calls.insert(Rc::new(Calls::default())).has_usual_sizes.set(true);
-    world.stop_calls();
-    run_for(&mut world, seconds(20));
-    world
-}
-
 fn run(seed: u64, sickness: Sickness, kinds: &'static [&'static str]) -> Tally {
     let sick = seed as usize % HOSTS;
     let mut world = start_with_executors(seed, quiet(HOSTS, 12));
@@ -98,46 +86,55 @@ fn assert_no_errors(sickness: Sickness, loads: &[&'static [&'static str]]) -> Du
 #[ignore = "takes long"]
 fn transactions_on_a_hot_key_outlast_a_sick_leader() {
     let slow = assert_no_errors(Sickness { syncs: DELAY, ..Sickness::default() }, &LOADS);
-    let far = assert_no_errors(Sickness { distance: DELAY, ..Sickness::default() }, &LOADS[..2]);
+    let far = assert_no_errors(Sickness { distance: DELAY, ..Sickness::default() }, &LOADS);
     assert!(slow.max(far) > seconds(10), "the queues were too short to test anything");
 }
 
+/// Each node has the only replica of one shard, so the home of the victim never returns.
 #[test]
-#[ignore = "a write to the hot key alone waits behind the transactions, and ends as unknown"]
-fn known_fault_writes_to_a_hot_key_outlast_a_distant_leader() {
-    assert_no_errors(Sickness { distance: DELAY, ..Sickness::default() }, &LOADS[2..]);
-}
-
-#[test]
-fn call_does_not_fail_for_a_hot_key_that_it_does_not_use() {
-    let mut world = start_with_executors(1, Scenario { replicas: 1, ..quiet(3, 3) });
-    let mut keys = [0, 1, 2].map(|shard| {
-        let key = keys_in(even_range(shard, 3)).next().expect("each shard has keys");
-        (key, leader(&world, ShardId(shard).group()).expect("a leader"))
-    });
-    keys.sort();
-    let [(lowest, victim), (shared, host), (other, _)] = keys;
-    let results = Rc::new(RefCell::new(Vec::new()));
-    let push = |world: &mut World, key| {
-        let line = format!("MULTI;RPUSH {shared} 1;RPUSH {key} 1;EXEC");
-        let results = Rc::clone(&results);
-        world.add_client(host, async move |client| {
-            let mut replies = client.open().pipeline(line.split(';').map(words).collect()).await;
-            results.borrow_mut().push(replies.pop().expect("EXEC has a reply").is_ok());
+fn calls_outlast_a_home_in_which_they_have_no_key() {
+    let mut longest = Duration::ZERO;
+    for (victim, freezes) in (0..3).flat_map(|shard| [(shard, false), (shard, true)]) {
+        let mut world = start_with_executors(1, Scenario { replicas: 1, ..quiet(3, 3) });
+        let [(lost, victim), (a, host), (b, _)] = [0, 1, 2].map(|step| {
+            let shard = (victim + step) % 3;
+            let key = keys_in(even_range(shard, 3)).next().expect("each shard has keys");
+            (key, leader(&world, ShardId(shard).group()).expect("a leader"))
         });
-    };
-    // Both keys become hot, so all calls with one of them go to the leader of the lower one.
-    for _ in 0..8 {
-        push(&mut world, &lowest);
+        let times = Rc::new(RefCell::new(Vec::new()));
+        let push = |world: &mut World, first, second| {
+            let line = format!("MULTI;RPUSH {first} 1;RPUSH {second} 1;EXEC");
+            let times = Rc::clone(&times);
+            world.add_client(host, async move |client| {
+                for _ in 0..8 {
+                    let began = client.port.now();
+                    let replies =
+                        client.open().pipeline(line.split(';').map(words).collect()).await;
+                    assert!(replies.iter().all(Result::is_ok), "{line}: {replies:?}");
+                    times.borrow_mut().push(client.port.now() - began);
+                }
+            });
+        };
+        for (first, second) in [(&lost, &a), (&a, &b), (&b, &lost)].repeat(2) {
+            push(&mut world, first, second);
+        }
+        run_for(&mut world, Duration::from_millis(500));
+        assert_eq!(times.take().len(), 48);
+        if freezes {
+            world.hosts[victim].paused_until = world.now + seconds(60);
+        } else {
+            world.kill(victim, false);
+        }
+        if !freezes {
+            // This script has its ticket in the lost shard, although it uses no key there.
+            run_for(&mut world, Duration::from_millis(10));
+            let script = format!("EVAL return(redis.call('RPUSH',KEYS[2],1)) 2 {lost} {a}");
+            world.add_client(host, async move |client| drop(client.open().ask(&script).await));
+        }
+        push(&mut world, &a, &b);
+        run_for(&mut world, Duration::from_millis(if freezes { 2_000 } else { 300 }));
+        assert_eq!(times.borrow().len(), 8, "frozen: {freezes}");
+        longest = times.take().into_iter().fold(longest, Duration::max);
     }
-    run_for(&mut world, Duration::from_millis(500));
-    assert_eq!(results.take(), [true; 8]);
-
-    world.kill(victim, false);
-    run_for(&mut world, Duration::from_millis(500));
-    push(&mut world, &other);
-    run_for(&mut world, Duration::from_millis(500));
-    assert!(results.borrow().is_empty(), "the call has not followed the hot key");
-    run_for(&mut world, seconds(25));
-    assert_eq!(results.take(), [true]);
+    assert!(longest > Duration::from_millis(500), "no call has gone to a frozen home");
 }

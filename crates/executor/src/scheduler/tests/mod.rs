@@ -116,43 +116,30 @@ fn wrong_guesses_of_new_calls_do_not_starve_old_ones() {
 }
 
 #[test]
-fn contended_key_is_reserved_until_it_is_quiet() {
+fn losers_share_one_reservation_and_later_calls_try_again() {
     let mut rig = Rig::new();
     rig.state().hot = Some(key("a"));
-    assert_eq!(rig.run("INCR a"), Integer(2001));
     for _ in 0..9 {
         rig.submit("INCR b; INCR a");
     }
-    assert_eq!(rig.run("INCR a"), Integer(2011));
-    assert_eq!((count(&rig.stats.conflicts), count(&rig.stats.reservations)), (2, 2));
+    assert_eq!(rig.run("INCR a"), Integer(1010));
+    assert_eq!((count(&rig.stats.conflicts), count(&rig.stats.reservations)), (1, 1));
     rig.state().hot = None;
-    rig.advance(1000);
     rig.run("INCR a");
-    assert_eq!(count(&rig.stats.reservations), 2);
+    assert_eq!(count(&rig.stats.reservations), 1);
 }
 
-/// On slow links, a conflict on each of its keys would use up the time of the call.
 #[test]
-fn call_reserves_all_its_keys_after_one_slow_conflict() {
+fn loser_reserves_all_keys_of_its_run() {
     let mut rig = Rig::new();
     rig.state().hot = Some(key("a"));
-    let id = rig.submit("INCR a; INCR b");
-    rig.advance(3000);
+    let id = rig.submit("INCR a; EVAL \"return redis.call('incr', 'b')\" 0");
     while count(&rig.stats.conflicts) == 0 {
         assert!(rig.step());
     }
     rig.state().hot = Some(key("b"));
     assert_eq!(rig.value(id), Integer(1));
     assert_eq!(count(&rig.stats.conflicts), 1);
-}
-
-#[test]
-fn undeclared_contended_key_is_reserved_without_a_conflict() {
-    let mut rig = Rig::new();
-    rig.state().hot = Some(key("a"));
-    assert_eq!(rig.run("INCR a"), Integer(2001));
-    assert_eq!(rig.run("EVAL \"return redis.call('incr', 'a')\" 0"), Integer(2002));
-    assert_eq!(count(&rig.stats.conflicts), 2);
 }
 
 #[test]
@@ -287,7 +274,7 @@ fn slow_call_renews_its_reservation_until_its_commit() {
     assert_eq!(rig.value(id), Integer(1001));
     rig.advance(1000);
     rig.settle();
-    assert_eq!(rig.state().renewals, 9);
+    assert_eq!(rig.state().renewals, 8);
 }
 
 #[test]
@@ -298,6 +285,7 @@ fn call_that_waits_for_the_second_thread_reserves_nothing() {
     let id = rig.submit(&format!("{slow}; INCR a"));
     while count(&rig.stats.commits) == 0 {
         assert!(rig.step());
+        rig.poll();
     }
     rig.state().lacks_cpu = true;
     rig.submit(slow);

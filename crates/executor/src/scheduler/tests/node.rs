@@ -8,6 +8,7 @@ use flotilla_commands::{
 };
 use flotilla_gateway::{Gateway, Pending};
 use flotilla_protocol::call::CallJob;
+use flotilla_protocol::call::Privileges;
 use flotilla_protocol::databases::Limit;
 use flotilla_protocol::keyspace::SlotMap;
 use flotilla_protocol::recipient::{Presence, Recipient};
@@ -283,6 +284,7 @@ impl State {
                 }
                 return self.execute(inner);
             }
+            Request::Privileged(Privileges::TRY, inner) => return self.serve(inner),
             Request::Privileged(_, removal) => removal,
             _ if self.has_full_disk && request.is_write() => {
                 return Reply::Failed(Failure::not_applied(FailureReason::DiskFull, ""));
@@ -325,7 +327,7 @@ impl State {
             Request::Write(mutation) => Reply::Written(self.write(mutation)),
             Request::Transaction(transaction) => Reply::Transaction(self.transact(transaction)),
             Request::Scan(scan) => Reply::Page(self.scan(scan)),
-            Request::ReadShard(_, read) if let ShardRead::Reserve(_, part) = &**read => {
+            Request::ReadShard(_, read) if let Some((_, part)) = read.reservation() => {
                 self.reserved.extend(part.transaction.keys().cloned());
                 let vote =
                     Vote { then: self.transact(&part.transaction).results, ..Vote::default() };
@@ -338,6 +340,19 @@ impl State {
 
     fn read_shard(&mut self, read: &ShardRead) -> Reply {
         match read {
+            ShardRead::OfferHome(offer) => {
+                Reply::Shard(ShardReply::Home(Default::default(), offer.clone().into()))
+            }
+            ShardRead::Peek(part) => {
+                let sizes = part.transaction.keys().filter_map(|key| self.rows.get(key));
+                let bytes: usize = sizes.map(|row| row.value.len()).sum();
+                if bytes > part.value_bytes_max as usize {
+                    return Reply::Shard(ShardReply::NeedsSpace(bytes as u64));
+                }
+                let vote =
+                    Vote { then: self.transact(&part.transaction).results, ..Vote::default() };
+                Reply::Shard(ShardReply::Read { stamp: 0, vote: Some(vote) })
+            }
             ShardRead::SaveCursor(_, key) => {
                 self.cursors.push(key.clone());
                 Reply::Shard(ShardReply::Cursor(self.cursors.len() as u64))

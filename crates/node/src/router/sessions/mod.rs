@@ -88,7 +88,8 @@ impl Sessions {
     }
 
     fn open(&mut self, write: Box<Write>, cx: &Context) -> Waiter {
-        let group = group_of(&write.request, cx);
+        let ticket_key = write.request.call().and_then(|call| call.ticket_key.as_ref());
+        let group = ticket_key.map_or_else(|| group_of(&write.request, cx), |key| cx.group_of(key));
         let session = self.by_group.entry(group).or_insert_with(|| {
             let first = cx.config.first_ticket.unwrap_or(cx.now.wall.0.saturating_mul(1_000));
             Session::new(group, self.run, first.min(u64::MAX / 2))
@@ -202,7 +203,11 @@ impl Sessions {
     }
 
     fn send_again(&mut self, write: Box<Write>, cx: &Context, turn: &mut Turn) {
-        if write.client.expires <= cx.now.instant + ATTEMPT_TIME_MIN {
+        if write.client.dismiss_if_abandoned(cx) {
+            return turn.answer(write.client.to, Reply::Failed(Failure::client_left()));
+        }
+        // The connection of a guest sends it again, without its home.
+        if write.request.is_guest() || write.client.expires <= cx.now.instant + ATTEMPT_TIME_MIN {
             return turn.answer(write.client.to, Reply::Failed(Failure::interrupted()));
         }
         turn.stats.writes_resent += 1;

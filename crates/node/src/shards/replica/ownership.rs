@@ -155,7 +155,8 @@ impl Serving<'_> {
         }
         let Some(Migration { slots, .. }) = self.ownership.pending() else { return false };
         let Waiting::Request(_, request) = waiting else { return false };
-        let is_read_of_source = self.ownership.covers(slots) && !request.is_write();
+        let is_read_of_source =
+            self.ownership.covers(slots) && !request.is_write() && !request.is_reservation();
         !is_read_of_source && request.keys().any(|key| slots.has_key(key))
     }
 

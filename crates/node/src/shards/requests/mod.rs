@@ -2,6 +2,7 @@
 
 pub(crate) mod cursors;
 pub(crate) mod expiry;
+mod homes;
 pub(crate) mod lag;
 pub(crate) mod reads;
 pub(crate) mod scan;
@@ -165,10 +166,21 @@ impl Shards {
                 self.watches.add(waiter.to, watch.clone(), cx, turn)
             }
             Request::ReadShard(..) if request.is_reservation() => {
-                replica.admit(Waiting::Request(waiter, request), &mut self.scans, cx, turn)
+                replica.admit(Waiting::Request(waiter, request), &mut self.scans, cx, turn);
+                self.replicas.mark_dirty(group);
+            }
+            Request::ReadShard(_, ref read) if let ShardRead::Peek(part) = &**read => {
+                let read = ShardRead::Part { part: part.clone(), known: None };
+                let read = Waiting::Request(waiter, Request::ReadShard(group, read.into()));
+                replica.admit(read, &mut self.scans, cx, turn);
+            }
+            Request::ReadShard(_, ref read) if let ShardRead::OfferHome(offer) = &**read => {
+                let known = Box::new(homes::merge(&mut self.homes, offer.clone(), cx));
+                let clock = replica.waiting.age_at(cx.now.instant);
+                turn.answer(waiter.to, Reply::Shard(ShardReply::Home(clock, known)));
             }
             Request::ReadShard(_, ref read) if let ShardRead::Renew(id) = **read => {
-                replica.waiting.renew_reservation(id, cx.now.instant);
+                replica.waiting.renew_reservation(id, cx);
                 turn.answer(waiter.to, Reply::Absent);
             }
             Request::ReadShard(_, ref read) if let ShardRead::Release(id) = **read => {

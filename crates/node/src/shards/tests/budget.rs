@@ -104,7 +104,7 @@ fn delete_passes_on_a_full_disk_although_the_checkpoint_does_not_end() {
 fn removals_leave_the_end_of_the_reserve_to_deletes() {
     for (is_spent, expected) in [(false, [1, 0, 0]), (true, [1, 1, 0])] {
         let removal =
-            put(1).with_privileges(Privileges { reservation: None, relief: Relief::Removal });
+            put(1).with_privileges(Privileges { relief: Relief::Removal, ..Privileges::default() });
         let delete = Request::Write(Mutation::new(Key::new("k").expect("short"), Change::Delete));
         let refusals = [put(1), removal, delete].map(|request| {
             let mut test = TestShards::leading(1, 1 << 20);

@@ -1,19 +1,21 @@
 //! Every write and confirmed read passes the lock table here. If a transaction has locked one of
 //! its keys, it waits in the leader's memory.
 //!
-//! Only prepares and reservations block keys. They never overtake an earlier request for the same
-//! key, so nothing starves. The commit of a reservation takes over its place.
+//! The queue is in the order of ages. A reservation brings its own, and other requests get one when
+//! they arrive. Only prepares and reservations block keys. They never overtake an older request for
+//! the same key, so nothing starves. The commit of a reservation takes over its place.
 
 use super::WaitingRequests;
 use super::locks::{Holder, LOCKS_FULL};
 use crate::shards::replica::clients::{NOT_CONFIRMED, Waiting};
 use crate::shards::replica::serving::Serving;
-use crate::turn::effect::Waiter;
+use crate::turn::effect::{ReplyTo, Waiter};
 use crate::turn::{Context, Turn};
+use flotilla_protocol::age::{Age, AgeClock};
 use flotilla_protocol::call::{Relief, ReservationId};
 use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
 use flotilla_protocol::transaction::{
-    ShardRead, ShardReply, ShardWrite, TransactionId, WAIT_WITH_LOCKS_MAX,
+    Reserve, ShardRead, ShardReply, ShardWrite, TransactionId, WAIT_WITH_LOCKS_MAX,
 };
 use flotilla_protocol::watch::{ListRequest, Spaces};
 use flotilla_types::{Instant, Key, KeyRange, Space, planted_bug};
@@ -24,16 +26,25 @@ const WAITING_MAX: usize = 10_000;
 
 #[derive(Debug, Default)]
 pub(crate) struct LockQueue {
-    /// In the order of their numbers.
+    /// In the order of their places.
     entries: Vec<Entry>,
-    keys: BTreeSet<(Key, u64)>,
-    ranges: BTreeMap<u64, Span>,
+    keys: BTreeSet<(Key, Place)>,
+    ranges: BTreeMap<Place, Span>,
     next_number: u64,
+    pub(super) clock: AgeClock,
+}
+
+/// The number makes it unique.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Place(Age, u64);
+
+impl Place {
+    pub(super) const LAST: Place = Place(Age(u64::MAX), u64::MAX);
 }
 
 #[derive(Debug)]
 struct Entry {
-    number: u64,
+    place: Place,
     waiting: Waiting,
     until: Instant,
     /// The key that last blocked the request. Its other keys are checked only when this one is
@@ -68,30 +79,52 @@ impl LockQueue {
         }
     }
 
+    /// Refuses the request for this reservation, if it still waits.
+    pub(super) fn cancel_reservation(&mut self, id: ReservationId, turn: &mut Turn) {
+        let is_own = |request: &Request| {
+            request.shard_read().and_then(ShardRead::reservation).is_some_and(|(own, _)| own == id)
+        };
+        let found = self.requests().find(|(_, request)| is_own(request));
+        if let Some(to) = found.map(|(waiter, _)| waiter.to) {
+            self.remove_requests(|waiter| waiter.to == to);
+            turn.refuse(to, FailureReason::Timeout, "the reservation was released");
+        }
+    }
+
+    fn place_for(&mut self, waiting: &Waiting, cx: &Context) -> Place {
+        let on_arrival = Place(self.clock.age_at(cx.now.instant), self.next_number);
+        planted_bug!(cx, ReservationsOutOfOrder, return on_arrival);
+        let Waiting::Request(_, request) = waiting else { return on_arrival };
+        let Some(Reserve { age, .. }) = aged_reservation(request) else { return on_arrival };
+        self.clock.observe(*age, cx.now.instant);
+        Place(*age, self.next_number)
+    }
+
     fn push(&mut self, entry: Entry) {
         if let Some(range) = range_of(&entry.waiting) {
-            self.ranges.insert(entry.number, range);
+            self.ranges.insert(entry.place, range);
         }
         if let Waiting::Request(_, request) = &entry.waiting {
-            self.keys.extend(request.keys().map(|key| (key.clone(), entry.number)));
+            self.keys.extend(request.keys().map(|key| (key.clone(), entry.place)));
         }
         self.next_number += 1;
-        self.entries.push(entry);
+        let at = self.entries.partition_point(|other| other.place < entry.place);
+        self.entries.insert(at, entry);
     }
 
     fn forget(&mut self, entry: &Entry) {
-        self.ranges.remove(&entry.number);
+        self.ranges.remove(&entry.place);
         if let Waiting::Request(_, request) = &entry.waiting {
             for key in request.keys() {
-                self.keys.remove(&(key.clone(), entry.number));
+                self.keys.remove(&(key.clone(), entry.place));
             }
         }
     }
 
-    /// Whether an entry before `number` waits for the key.
-    pub(super) fn has(&self, key: &Key, number: u64) -> bool {
-        self.keys.range((key.clone(), 0)..(key.clone(), number)).next().is_some()
-            || self.ranges.range(..number).any(|(_, range)| range.has_key(key))
+    /// Whether an entry before `place` waits for the key.
+    pub(super) fn has(&self, key: &Key, place: Place) -> bool {
+        self.keys.range((key.clone(), Place::default())..(key.clone(), place)).next().is_some()
+            || self.ranges.range(..place).any(|(_, range)| range.has_key(key))
     }
 }
 
@@ -139,8 +172,12 @@ fn is_read_of_client(waiting: &Waiting) -> bool {
     }
 }
 
-/// The first attempt of a transaction prepares in all shards at once, so it must not wait.
-fn is_first_attempt(waiting: &Waiting) -> bool {
+pub(super) fn aged_reservation(request: &Request) -> Option<&Reserve> {
+    if let ShardRead::ReserveByAge(reserve) = request.shard_read()? { Some(reserve) } else { None }
+}
+
+/// An attempt that prepares in all shards at once must not wait for undecided work.
+fn is_try(waiting: &Waiting) -> bool {
     let Waiting::Request(_, request) = waiting else { return false };
     request.prepare().is_some_and(|prepare| !prepare.may_wait)
 }
@@ -234,16 +271,16 @@ impl WaitingRequests {
         cx: &Context,
         turn: &mut Turn,
     ) {
-        let number = self.queue.next_number;
+        let place = self.queue.place_for(&waiting, cx);
         let now = cx.now.instant;
-        if self.find_obstacle(&waiting, number, &mut None, shard, cx).is_none() {
-            return self.run(waiting, shard, cx, turn);
+        if self.find_obstacle(&waiting, place, &mut None, shard, cx).is_none() {
+            return self.run(waiting, place, shard, cx, turn);
         }
         let until = now + Self::begin_wait(&waiting, shard, cx);
-        let mut entry = Entry { number, waiting, until, blocker: None, awaited: None };
+        let mut entry = Entry { place, waiting, until, blocker: None, awaited: None };
         match self.judge(&mut entry, shard, cx, turn) {
             Verdict::Wait if self.has_space_for(&entry.waiting, shard) => self.queue.push(entry),
-            verdict => self.end_wait(entry.waiting, verdict, shard, cx, turn),
+            verdict => self.end_wait(entry.waiting, entry.place, verdict, shard, cx, turn),
         }
     }
 
@@ -276,7 +313,7 @@ impl WaitingRequests {
         loop {
             let ended = self.reservations.ended();
             self.judge_all(shard, cx, turn);
-            // A commit ends its reservation, for which earlier entries may wait.
+            // Earlier entries may wait for a reservation that a later one has ended.
             if self.reservations.ended() == ended {
                 return;
             }
@@ -289,7 +326,7 @@ impl WaitingRequests {
                 Verdict::Wait => self.queue.entries.push(entry),
                 verdict => {
                     self.queue.forget(&entry);
-                    self.end_wait(entry.waiting, verdict, shard, cx, turn);
+                    self.end_wait(entry.waiting, entry.place, verdict, shard, cx, turn);
                 }
             }
         }
@@ -300,7 +337,7 @@ impl WaitingRequests {
     fn yield_reservation(&mut self, entry: &Entry, shard: &Serving, cx: &Context, turn: &mut Turn) {
         let Waiting::Request(waiter, request) = &entry.waiting else { return };
         let Some(id) = self.reservations.of_commit(waiter.to, request) else { return };
-        let obstacle = self.find_obstacle(&entry.waiting, entry.number, &mut None, shard, cx);
+        let obstacle = self.find_obstacle(&entry.waiting, entry.place, &mut None, shard, cx);
         if !matches!(obstacle, None | Some(Obstacle::Holder(Holder { is_decided: true, .. }))) {
             self.reservations.end(id, turn);
         }
@@ -317,9 +354,17 @@ impl WaitingRequests {
         {
             return Verdict::Refuse(Failure::client_left());
         }
+        if let Waiting::Request(Waiter { to: ReplyTo::Peer { node, .. }, .. }, request) =
+            &entry.waiting
+            && request.is_reservation()
+            && !cx.is_reachable(*node)
+        {
+            let detail = "the shard's leader has lost the node that asked for the keys";
+            return Verdict::Refuse(Failure::not_applied(FailureReason::Timeout, detail));
+        }
         self.yield_reservation(entry, shard, cx, turn);
-        let Entry { number, waiting, until, blocker, awaited } = entry;
-        let Some(obstacle) = self.find_obstacle(waiting, *number, blocker, shard, cx) else {
+        let Entry { place, waiting, until, blocker, awaited } = entry;
+        let Some(obstacle) = self.find_obstacle(waiting, *place, blocker, shard, cx) else {
             return Verdict::Run;
         };
         if !shard.is_leader() {
@@ -332,7 +377,7 @@ impl WaitingRequests {
         {
             return Verdict::Run;
         }
-        let is_first_attempt = is_first_attempt(waiting);
+        let is_try = is_try(waiting);
         let may_wait = match obstacle {
             // Its keys then get their own requests, so that only the locked ones wait.
             Obstacle::Holder(_) | Obstacle::Hold
@@ -341,15 +386,13 @@ impl WaitingRequests {
                 false
             }
             // Its locks in higher shards could block the transactions that a release waits for.
-            Obstacle::Hold if is_first_attempt => {
+            Obstacle::Hold if is_try => {
                 return Verdict::Refuse(Obstacle::Queue.failure());
             }
             Obstacle::UnknownLocks | Obstacle::Hold | Obstacle::CatchUp => true,
             Obstacle::OldClock | Obstacle::Limit(_) => true,
-            Obstacle::Holder(holder) => {
-                holder.stuck_on.is_none() && (holder.is_decided || !is_first_attempt)
-            }
-            Obstacle::Queue => !is_first_attempt,
+            Obstacle::Holder(holder) => holder.stuck_on.is_none() && (holder.is_decided || !is_try),
+            Obstacle::Queue => !is_try,
             Obstacle::FullQuota(_) => false,
         };
         if may_wait && cx.now.instant < *until {
@@ -362,13 +405,14 @@ impl WaitingRequests {
     fn end_wait(
         &mut self,
         waiting: Waiting,
+        place: Place,
         verdict: Verdict,
         shard: &mut Serving,
         cx: &Context,
         turn: &mut Turn,
     ) {
         let failure = match verdict {
-            Verdict::Run => return self.run(waiting, shard, cx, turn),
+            Verdict::Run => return self.run(waiting, place, shard, cx, turn),
             Verdict::Route => {
                 shard.scans.refuse(shard.key.group);
                 return waiting.route(shard.key.group, turn);
@@ -393,7 +437,7 @@ impl WaitingRequests {
     fn find_obstacle(
         &self,
         waiting: &Waiting,
-        number: u64,
+        place: Place,
         blocker: &mut Option<Key>,
         shard: &Serving,
         cx: &Context,
@@ -454,7 +498,7 @@ impl WaitingRequests {
         }
         let Waiting::Request(waiter, request) = waiting else { return None };
         let holds = self.reservations.of_commit(waiter.to, request);
-        let conflict_of = |key: &Key| self.conflict_of(key, request, number, holds);
+        let conflict_of = |key: &Key| self.conflict_of(key, request, place, holds);
         let conflict = match blocker.as_ref().and_then(conflict_of) {
             Some(conflict) => conflict,
             None => {
@@ -471,21 +515,24 @@ impl WaitingRequests {
     }
 
     fn holder_for(&self, request: &Request, key: &Key) -> Option<&Holder> {
-        if request.is_write() { self.locks.holder_for_write(key) } else { self.locks.holder(key) }
+        let goes_to_log =
+            request.is_write() || aged_reservation(request).is_some_and(|one| !one.needs_rows);
+        if goes_to_log { self.locks.holder_for_write(key) } else { self.locks.holder(key) }
     }
 
-    /// `number` is the place of the request in the queue.
     fn conflict_of(
         &self,
         key: &Key,
         request: &Request,
-        number: u64,
+        place: Place,
         holds: Option<ReservationId>,
     ) -> Option<Conflict> {
         let blocks_keys = request.prepare().is_some() || request.is_reservation();
+        let displaces =
+            |id| aged_reservation(request).is_some() && place.0 <= self.reservations.age_of(id);
         let must_queue = || match self.reservations.holder(key) {
-            Some(id) => holds != Some(id) && (blocks_keys || request.is_write()),
-            None => blocks_keys && holds.is_none() && self.queue.has(key, number),
+            Some(id) if !displaces(id) => holds != Some(id) && (blocks_keys || request.is_write()),
+            _ => blocks_keys && holds.is_none() && self.queue.has(key, place),
         };
         match self.holder_for(request, key) {
             Some(Holder { is_decided: false, stuck_on: Some(_), .. }) => {
@@ -498,9 +545,23 @@ impl WaitingRequests {
         }
     }
 
-    fn run(&mut self, waiting: Waiting, shard: &mut Serving, cx: &Context, turn: &mut Turn) {
+    fn run(
+        &mut self,
+        waiting: Waiting,
+        place: Place,
+        shard: &mut Serving,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
         if shard.applied.is_restoring() && is_read_of_client(&waiting) {
-            return self.end_wait(waiting, Verdict::Refuse(Failure::restoring()), shard, cx, turn);
+            return self.end_wait(
+                waiting,
+                place,
+                Verdict::Refuse(Failure::restoring()),
+                shard,
+                cx,
+                turn,
+            );
         }
         let released = shard.ownership.released;
         let (waiter, mut request) = match waiting {
@@ -528,10 +589,10 @@ impl WaitingRequests {
         match request {
             Request::Get { key } => shard.get(waiter, key, turn),
             Request::GetBatch(_, keys) => shard.get_batch(waiter, keys, turn),
+            Request::ReadShard(..) if request.is_reservation() => {
+                self.grant_reservation(waiter.to, &request, place.0, shard, cx, turn)
+            }
             Request::ReadShard(_, read) => match &*read {
-                ShardRead::Reserve(id, part) => {
-                    self.grant_reservation(waiter.to, *id, part, shard, cx, turn)
-                }
                 ShardRead::State(_) => {
                     let state = ShardReply::State(shard.state(&self.locks));
                     turn.answer(waiter.to, Reply::Shard(state))

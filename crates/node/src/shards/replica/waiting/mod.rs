@@ -21,11 +21,12 @@ use crate::shards::replica::clients::{Clients, Waiting};
 use crate::shards::replica::serving::Serving;
 use crate::turn::effect::{ReplyTo, Waiter};
 use crate::turn::{Context, Turn};
+use flotilla_protocol::age::Age;
 use flotilla_protocol::call::ReservationId;
 use flotilla_protocol::request::Request;
 use flotilla_state_machine::{GroupApplied, ReplicaState};
 use flotilla_types::{GroupId, IdSet, Instant, NodeId};
-use lock_queue::LockQueue;
+use lock_queue::{LockQueue, Place};
 use locks::Locks;
 use reservations::Reservations;
 use rewrites::Rewrites;
@@ -66,11 +67,18 @@ impl WaitingRequests {
                 let decided = lock_queue::decided_by(&request).filter(|_| self.queue.len() > 0);
                 self.admit_write(waiter, request, shard, cx, turn);
                 let mut freed = decided.into_iter().flat_map(|id| self.locks.keys_of(id));
-                if freed.any(|key| self.queue.has(key, u64::MAX)) {
+                if freed.any(|key| self.queue.has(key, Place::LAST)) {
                     self.wake_queue(shard, cx, turn);
                 }
             }
-            read => self.pass_locks(read, shard, cx, turn),
+            read => {
+                let ended = self.reservations.ended();
+                self.pass_locks(read, shard, cx, turn);
+                // A displaced reservation frees its other keys too.
+                if self.reservations.ended() != ended {
+                    self.wake_queue(shard, cx, turn);
+                }
+            }
         }
     }
 
@@ -85,6 +93,7 @@ impl WaitingRequests {
             }
             Wake::Released(id) => {
                 self.reservations.end(id, turn);
+                self.queue.cancel_reservation(id, turn);
                 self.wake_queue(shard, cx, turn);
             }
             Wake::Credit => self.wake_queue(shard, cx, turn),
@@ -181,6 +190,10 @@ impl WaitingRequests {
     pub(super) fn remove_requests(&mut self, mut refuse: impl FnMut(&Waiter) -> bool) {
         self.rewrites.remove_requests(&mut refuse);
         self.queue.remove_requests(refuse);
+    }
+
+    pub(crate) fn age_at(&self, now: Instant) -> Age {
+        self.queue.clock.age_at(now)
     }
 
     pub(crate) fn locks(&self) -> &Locks {

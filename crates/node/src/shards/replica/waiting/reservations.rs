@@ -1,18 +1,19 @@
-//! Keys that an executor has reserved for its next commit
-//! (docs/decisions/0049-routing-and-reservations.md).
+//! Keys that are reserved for one commit (docs/internals/busy-keys.md).
 //!
 //! A reservation is granted by the lock queue, and answered with its rows once the earlier writes
 //! are applied. Later writes wait in that queue. It exists only in the leader's memory, and no
 //! result depends on it.
 
 use super::WaitingRequests;
+use super::lock_queue::aged_reservation;
 use super::locks::SMALL_BYTES_MAX;
 use crate::shards::replica::serving::Serving;
 use crate::turn::effect::{ReplyTo, StoreJob};
 use crate::turn::{Context, Turn};
+use flotilla_protocol::age::Age;
 use flotilla_protocol::call::{RESERVATION_TIME, ReservationId};
-use flotilla_protocol::request::{FailureReason, Request};
-use flotilla_protocol::transaction::{Part, ShardRead};
+use flotilla_protocol::request::{Cause, Failure, FailureReason, Reply, Request};
+use flotilla_protocol::transaction::{Part, ShardRead, ShardReply};
 use flotilla_types::{Instant, Key, LogIndex, NodeId};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -35,7 +36,8 @@ pub(crate) struct Reservations {
 #[derive(Debug)]
 struct Reservation {
     holder: ReplyTo,
-    /// A get of each key.
+    age: Age,
+    /// A read of each key.
     part: Part,
     until: Instant,
     stage: Stage,
@@ -77,6 +79,21 @@ impl Reservations {
 
     pub(super) fn holder(&self, key: &Key) -> Option<ReservationId> {
         self.keys.get(key).copied()
+    }
+
+    pub(super) fn age_of(&self, id: ReservationId) -> Age {
+        self.granted[&id].age
+    }
+
+    /// The commit of a holder that has its answer becomes an ordinary try. Others ask again.
+    fn displace(&mut self, id: ReservationId, by: Age, turn: &mut Turn) {
+        let younger = self.granted.get_mut(&id).expect("each key has its reservation");
+        assert!(by <= younger.age, "a reservation has lost its keys to a younger one");
+        if matches!(younger.stage, Stage::Granted | Stage::Applying(_)) {
+            younger.stage = Stage::Answered;
+            turn.answer(younger.holder, Reply::Failed(Failure::busy(Cause::Displaced)));
+        }
+        self.end(id, turn);
     }
 
     /// The reservation whose commit this request is.
@@ -135,35 +152,51 @@ impl Reservations {
     }
 }
 
+fn expiry(cx: &Context) -> Instant {
+    cx.now.instant + cx.plus_round_trips(RESERVATION_TIME, RESERVATION_ROUND_TRIPS)
+}
+
 impl WaitingRequests {
-    /// The lock queue has found all keys free.
+    /// The lock queue has found all keys free, or reserved by younger work.
     pub(super) fn grant_reservation(
         &mut self,
         holder: ReplyTo,
-        id: ReservationId,
-        part: &Part,
+        request: &Request,
+        age: Age,
         shard: &Serving,
         cx: &Context,
         turn: &mut Turn,
     ) {
+        let (id, part) =
+            request.shard_read().and_then(ShardRead::reservation).expect("a reservation");
+        let clock = self.age_at(cx.now.instant);
         let all = &mut self.reservations;
         all.end(id, turn);
         if all.is_full_for(part, cx.config.memory.call_bytes) {
             let detail = "the shard has too many reservations";
             return turn.refuse(holder, FailureReason::Overloaded, detail);
         }
+        for key in part.transaction.keys() {
+            if let Some(younger) = all.holder(key) {
+                all.displace(younger, age, turn);
+            }
+        }
         turn.stats.reservations += 1;
         all.bytes += part.transaction.memory_bytes();
         all.keys.extend(part.transaction.keys().map(|key| (key.clone(), id)));
-        let until = cx.now.instant + cx.plus_round_trips(RESERVATION_TIME, RESERVATION_ROUND_TRIPS);
-        let reservation = Reservation { holder, part: part.clone(), until, stage: Stage::Granted };
+        let needs_rows = aged_reservation(request).is_none_or(|one| one.needs_rows);
+        if !needs_rows {
+            turn.answer(holder, Reply::Shard(ShardReply::Granted(clock)));
+        }
+        let stage = if needs_rows { Stage::Granted } else { Stage::Answered };
+        let reservation = Reservation { holder, age, part: part.clone(), until: expiry(cx), stage };
         all.granted.insert(id, reservation);
         self.answer_reservations(shard, cx, turn);
     }
 
-    pub(crate) fn renew_reservation(&mut self, id: ReservationId, now: Instant) {
+    pub(crate) fn renew_reservation(&mut self, id: ReservationId, cx: &Context) {
         if let Some(reservation) = self.reservations.granted.get_mut(&id) {
-            reservation.until = reservation.until.max(now + RESERVATION_TIME);
+            reservation.until = reservation.until.max(expiry(cx));
         }
     }
 

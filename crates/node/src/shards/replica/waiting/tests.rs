@@ -10,10 +10,11 @@ use crate::shards::tests::TestShards;
 use crate::turn::effect::{ReplyTo, Waiter};
 use crate::turn::event::ReplyId;
 use crate::turn::{Context, FollowUp, Turn};
+use flotilla_protocol::age::Age;
 use flotilla_protocol::call::ReservationId;
 use flotilla_protocol::request::{FailureReason, Reply, Request};
 use flotilla_protocol::transaction::{
-    Decision, Part, Prepare, ShardRead, ShardWrite, TransactionId,
+    Decision, Part, Prepare, Reserve, ShardRead, ShardWrite, TransactionId,
 };
 use flotilla_types::{
     Edit, GroupId, IdSet, Instant, Key, Mutation, NodeId, Operation, Outcome, Transaction,
@@ -260,4 +261,66 @@ fn read_of_a_locked_key_waits_for_a_long_election_in_another_participant() {
         turn.effects.replies.iter().any(|(_, reply)| matches!(reply, Reply::Failed(_)))
     };
     assert_eq!([3, 4].map(is_refused_at), [false, true]);
+}
+
+/// Holders reserve one key in each of two shards, and release both once they have their answers.
+/// The requests arrive in every order, and no timer runs.
+#[test]
+fn reservations_never_deadlock_and_the_oldest_never_waits() {
+    const HOLDERS: u64 = 3;
+    for mut order in 0..(1..=2 * HOLDERS as usize).product() {
+        let mut shards = [LoneLeader::new(), LoneLeader::new()];
+        let mut unsent = Vec::from_iter((0..HOLDERS).flat_map(|holder| [(holder, 0), (holder, 1)]));
+        let is_granted = |shard: &LoneLeader, holder| {
+            let mut replies = shard.turn.effects.replies.iter();
+            replies.any(|(to, reply)| to.0 == holder && matches!(reply, Reply::Shard(_)))
+        };
+        while let count @ 1.. = unsent.len() {
+            let (holder, at) = unsent.remove(order % count);
+            order /= count;
+            let reserve = Reserve {
+                id: ReservationId(holder),
+                age: Age(holder),
+                needs_rows: false,
+                part: part("a"),
+            };
+            let request = Request::ReadShard(SHARD.group, ShardRead::ReserveByAge(reserve).into());
+            let waiter = Waiter::new(ReplyTo::Local(ReplyId(holder)), self::at(10).instant);
+            let LoneLeader { replica, cx, turn } = &mut shards[at];
+            replica.admit(Waiting::Request(waiter, request), &mut ScanParts::default(), cx, turn);
+            assert!(holder > 0 || is_granted(&shards[at], holder));
+        }
+        for holder in 0..HOLDERS {
+            for shard in &mut shards {
+                assert!(is_granted(shard, holder), "it waits for a younger one");
+                shard.wake(Wake::Released(ReservationId(holder)));
+            }
+        }
+        assert!(shards.iter().all(|shard| shard.replica.waiting.held_bytes() == 0));
+    }
+}
+
+#[test]
+fn release_ends_a_reservation_that_still_waits() {
+    let mut leader = LoneLeader::new();
+    leader.lock("a");
+    leader.reserve("a");
+    leader.wake(Wake::Released(RESERVATION));
+    assert_eq!((leader.replica.waiting.lock_waiters(), leader.turn.effects.replies.len()), (0, 1));
+}
+
+#[test]
+fn waiting_reservation_ends_with_its_node() {
+    let mut leader = LoneLeader::new();
+    leader.cx.peers.handle_link_up(NodeId(2), Instant::ZERO);
+    leader.lock("a");
+    let waiter = Waiter::new(ReplyTo::Peer { node: NodeId(2), id: 1 }, at(10).instant);
+    let request =
+        Request::ReadShard(SHARD.group, ShardRead::Reserve(RESERVATION, part("a")).into());
+    let LoneLeader { replica, cx, turn } = &mut leader;
+    replica.admit(Waiting::Request(waiter, request), &mut ScanParts::default(), cx, turn);
+    assert_eq!(leader.replica.waiting.lock_waiters(), 1);
+    leader.cx.peers.handle_link_down(NodeId(2), Instant::ZERO);
+    leader.tick_at(3);
+    assert_eq!(leader.replica.waiting.lock_waiters(), 0);
 }
