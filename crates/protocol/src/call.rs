@@ -7,7 +7,7 @@ use bytes::Bytes;
 use flotilla_types::{Instant, Key, NodeId, Version, WriteTicket};
 use std::time::Duration;
 
-/// A leader ends a reservation this long, plus some round trips, after it has granted or renewed it.
+/// A reservation ends this long, plus some round trips, after its grant or its last renewal.
 pub const RESERVATION_TIME: Duration = Duration::from_secs(1);
 /// A holder renews its reservation this often, and for this long. The writes that wait for it must
 /// not time out. A first reservation is renewed only once it has all its keys, so that a wait for
