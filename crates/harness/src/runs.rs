@@ -253,6 +253,12 @@ pub const RUNS: &[Run] = &[
         kind: Custom(|context, report| Box::pin(compare_redis::run(context, report))),
     },
     Run {
+        name: "pipelines",
+        about: "random pipelines have the replies and events of single commands, in few steps",
+        options: "--rounds 500",
+        kind: Custom(|context, report| Box::pin(compare_redis::joining::run(context, report))),
+    },
+    Run {
         name: "compare-etcd",
         about: "the same load on Flotilla, etcd, Redis, Valkey and Kvrocks (their servers)",
         options: "--rounds 5 --duration 10s --keys 10000 --value-bytes 256 \

@@ -94,6 +94,12 @@ fn compare_redis() {
 
 #[test]
 #[ignore = "long"]
+fn pipelines() {
+    expect_no_faults("pipelines --rounds 30");
+}
+
+#[test]
+#[ignore = "long"]
 fn watchers() {
     expect_no_faults("watchers --clients 300 --rounds 2 --nodes 1");
 }

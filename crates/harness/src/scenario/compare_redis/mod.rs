@@ -5,7 +5,9 @@
 
 mod events;
 mod grammar;
-mod pipelines;
+pub mod joining;
+mod observers;
+pub(crate) mod pipelines;
 mod replies;
 
 use crate::options::RunContext;
@@ -22,7 +24,6 @@ use std::net::SocketAddr;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
-const RULES: &str = include_str!("commands.txt");
 const ROUNDS_PER_START: usize = 100;
 const REPLY_TIME_MAX: Duration = Duration::from_secs(60);
 
@@ -67,7 +68,7 @@ async fn compare(
     let mut ours = Connection::open(ours).await?;
     let mut theirs = Connection::open(theirs).await?;
     let seed = context.options.seed;
-    let mut pipelines = Pipelines::new(RULES, seed);
+    let mut pipelines = Pipelines::new(seed);
     let mut judge = Judge::default();
     let mut count = 0;
     let mut errors = 0;
@@ -104,9 +105,22 @@ async fn compare(
     Ok(format!("{count} equal, of which {errors} are errors"))
 }
 
-async fn exchange(connection: &mut Connection, commands: &[Words]) -> anyhow::Result<Vec<Vec<u8>>> {
-    let encoded: Vec<_> = commands.iter().map(|words| encode_command(words)).collect();
-    connection.send(&encoded.concat()).await?;
+pub(crate) async fn exchange(
+    connection: &mut Connection,
+    commands: &[Words],
+) -> anyhow::Result<Vec<Vec<u8>>> {
+    connection.send(&encode_all(commands)).await?;
+    read_replies(connection, commands).await
+}
+
+fn encode_all(commands: &[Words]) -> Vec<u8> {
+    Vec::from_iter(commands.iter().map(|words| encode_command(words))).concat()
+}
+
+async fn read_replies(
+    connection: &mut Connection,
+    commands: &[Words],
+) -> anyhow::Result<Vec<Vec<u8>>> {
     let mut replies = Vec::new();
     for words in commands {
         let reply = tokio::time::timeout(REPLY_TIME_MAX, connection.read_redis_reply()).await;
@@ -126,7 +140,7 @@ mod tests {
 
     #[test]
     fn rules_cover_all_commands_on_data() {
-        let mut pipelines = Pipelines::new(RULES, 1);
+        let mut pipelines = Pipelines::new(1);
         let mut sent = BTreeSet::new();
         let start = pipelines.expand("start-over");
         for words in (0..2000).flat_map(|_| pipelines.choose()).chain(start) {

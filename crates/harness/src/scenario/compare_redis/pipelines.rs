@@ -1,9 +1,10 @@
 //! Chooses pipelines: plain commands, commands with a mistake, scripts and transactions.
 
 use super::grammar::{Grammar, Source};
+use flotilla_commands::{Command, Flags};
 use flotilla_types::Rng;
 
-pub(super) type Words = Vec<String>;
+pub(crate) type Words = Vec<String>;
 
 /// Scripts that run their arguments as a command, and return its reply.
 pub(super) const WRAPPERS: &[&str] = &[
@@ -12,15 +13,15 @@ pub(super) const WRAPPERS: &[&str] = &[
     "redis.setresp(3) return redis.pcall(unpack(ARGV))",
 ];
 
-pub(super) struct Pipelines {
+pub(crate) struct Pipelines {
     grammar: Grammar,
     source: Source,
 }
 
 impl Pipelines {
-    pub(super) fn new(rules: &'static str, seed: u64) -> Pipelines {
+    pub(crate) fn new(seed: u64) -> Pipelines {
         let source = Source { rng: Rng::new(seed), counter: 0 };
-        Pipelines { grammar: Grammar::parse(rules), source }
+        Pipelines { grammar: Grammar::parse(include_str!("commands.txt")), source }
     }
 
     /// Most commands of a pipeline are of one family, so that they meet each other's effects.
@@ -46,7 +47,38 @@ impl Pipelines {
         pipeline
     }
 
-    pub(super) fn expand(&mut self, rule: &str) -> Vec<Words> {
+    /// A pipeline of up to so many commands, none of which ends a step.
+    pub(crate) fn choose_joinable(&mut self, count_max: usize) -> Vec<Words> {
+        let has = |words: &Words, flags| {
+            Command::named(words[0].as_bytes()).is_some_and(|row| row.has(flags))
+        };
+        let families =
+            Vec::from_iter((0..1 << self.source.rng.below(4)).map(|_| self.choose_family()));
+        let only_reads = self.source.rng.chance(1, 5);
+        let multis_in_eight = self.source.rng.below(4).pow(2).min(8);
+        let mut pipeline = Vec::new();
+        for _ in 0..4 * count_max {
+            let mut commands = Vec::new();
+            for _ in 0..self.source.rng.between(1, 3) {
+                let family = self.source.rng.pick(&families).expect("there is one");
+                commands.extend(self.choose_commands(family));
+            }
+            commands.retain(|words| {
+                !has(words, Flags::BLOCKING) && (!only_reads || has(words, Flags::READ_ONLY))
+            });
+            if self.source.rng.chance(multis_in_eight, 8) {
+                commands.insert(0, vec!["multi".to_owned()]);
+                commands.extend(self.expand("end"));
+            }
+            if pipeline.len() + commands.len() > count_max {
+                break;
+            }
+            pipeline.extend(commands);
+        }
+        pipeline
+    }
+
+    pub(crate) fn expand(&mut self, rule: &str) -> Vec<Words> {
         let words = self.grammar.expand(rule, &mut self.source);
         let commands = words.split(|word| word == ";").filter(|words| !words.is_empty());
         commands.map(<[String]>::to_vec).collect()

@@ -222,7 +222,7 @@ fn describe(words: &Words, ours: &[u8], theirs: &[u8]) -> String {
     let start = ours.iter().zip(theirs).take_while(|(a, b)| a == b).count().saturating_sub(80);
     let [ours, theirs] = [ours, theirs].map(|reply| reply[start..].escape_ascii().to_string());
     let command = words.join(" ").escape_debug().to_string();
-    format!("{command:.300}\n  Flotilla: {ours:.300}\n  Valkey:   {theirs:.300}")
+    format!("{command:.300}\n  found:    {ours:.300}\n  expected: {theirs:.300}")
 }
 
 #[cfg(test)]

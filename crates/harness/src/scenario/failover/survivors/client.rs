@@ -55,6 +55,8 @@ pub(super) struct Shared {
     pub(super) redis_addresses: Vec<SocketAddr>,
     /// Clients leave this node before their next command.
     pub(super) victim: Cell<usize>,
+    /// The node of the generated pipeline in flight.
+    pub(super) pipeline_node: Cell<Option<usize>>,
     pub(super) is_over: Cell<bool>,
     /// The finished commands of each client, including failed ones.
     pub(super) steps: Vec<Cell<usize>>,
@@ -84,7 +86,7 @@ impl Shared {
     }
 
     /// Spreads the clients of each kind over the nodes other than the victim.
-    fn node_of(&self, client: usize) -> usize {
+    pub(super) fn node_of(&self, client: usize) -> usize {
         let node = (client % KINDS.len() + client / KINDS.len()) % (self.http_addresses.len() - 1);
         node + usize::from(node >= self.victim.get())
     }

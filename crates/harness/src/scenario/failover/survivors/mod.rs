@@ -10,6 +10,7 @@ use crate::preferred;
 use crate::progress::log;
 use crate::redis_client::RedisClient;
 use crate::report::{Report, Summary};
+use crate::scenario::compare_redis::joining::Reference;
 use anyhow::{Context, ensure};
 use client::{Client, KINDS, Kind, Shared};
 use flotilla_api::redis::Value;
@@ -56,11 +57,18 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
     for number in 0..options.clients {
         clients.spawn_local(Client::new(number, Rc::clone(&run.shared)).run(options.think_time));
     }
+    let reference = Reference::start(context).await?;
+    let pipelines = tokio::task::spawn_local(send_pipelines(
+        reference,
+        Rc::clone(&run.shared),
+        options.think_time,
+    ));
 
     let faults = run.inject(report).await;
     report.case("faults", faults);
     run.shared.is_over.set(true);
     clients.join_all().await;
+    report.case("generated pipelines", pipelines.await?);
     run.check_clients(report).await;
     if let Some(celery) = celery {
         report.figure("faults of the leader of Celery's queue", run.celery_hits);
@@ -69,6 +77,27 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
     }
     report.add_faults(run.cluster.stop());
     Ok(())
+}
+
+/// Their replies must be those of a node without faults.
+async fn send_pipelines(
+    mut reference: Reference,
+    shared: Rc<Shared>,
+    pause: Duration,
+) -> anyhow::Result<String> {
+    let mut count = 0;
+    while !shared.is_over.get() {
+        let node = shared.node_of(count);
+        shared.pipeline_node.set(Some(node));
+        let result = reference.check_next(shared.redis_addresses[node]).await;
+        shared.pipeline_node.set(None);
+        result?;
+        count += 1;
+        sleep(pause).await;
+    }
+    let faults = reference.cluster.stop();
+    ensure!(count > 0 && faults.is_empty(), "{count} pipelines, and {faults:?}");
+    Ok(count.to_string())
 }
 
 /// A hash tag that puts keys into `shard`.
@@ -263,7 +292,10 @@ impl Run<'_> {
             _ => steps.get() + 1 + 2 * self.shared.tags.len(),
         };
         let goals: Vec<usize> = steps.iter().zip(KINDS.iter().cycle()).map(goal).collect();
-        let is_done = async || steps.iter().zip(&goals).all(|(steps, goal)| steps.get() >= *goal);
+        let is_done = async || {
+            steps.iter().zip(&goals).all(|(steps, goal)| steps.get() >= *goal)
+                && self.shared.pipeline_node.get() != Some(self.shared.victim.get())
+        };
         wait_for("progress of all clients", self.options.settle_time_max, is_done).await
     }
 

@@ -13,7 +13,7 @@ use tokio::time::sleep;
 const LEADER: usize = PREFERRED;
 const FOLLOWER: usize = (LEADER + 1) % NODES;
 /// In this many commits, the nodes finish the work that follows a reply.
-const QUIET_COMMITS: u32 = 3;
+pub(super) const QUIET_COMMITS: u32 = 3;
 /// Half a step, in C: a count below it has no further round trip or sync.
 const HALF_STEP: f64 = 0.25;
 const REPEATS: u32 = 12;
@@ -140,7 +140,7 @@ pub(super) async fn count_hot_keys(bench: &Bench<'_>, report: &mut Report) -> an
 }
 
 /// Sends the commands together, once in each of `--rounds`.
-async fn median_time(
+pub(super) async fn median_time(
     bench: &Bench<'_>,
     node: usize,
     commands: &str,
@@ -160,7 +160,7 @@ async fn median_time(
 }
 
 /// `@` becomes the number of each copy, from 1.
-fn repeat(count: usize, text: &str) -> String {
+pub(super) fn repeat(count: usize, text: &str) -> String {
     (1..=count).map(|number| text.replace('@', &number.to_string())).collect()
 }
 

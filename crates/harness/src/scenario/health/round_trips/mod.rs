@@ -5,6 +5,7 @@
 
 mod busy_keys;
 mod commands;
+mod mixes;
 mod queues;
 
 use super::run_cases;
@@ -38,6 +39,7 @@ const STEP: Duration = Duration::from_millis(1);
 enum Load {
     Commands,
     Pipelines,
+    Mixes,
     HotKeys,
     BusyKeys,
     BullMqBursts,
@@ -56,6 +58,7 @@ const CASES: &[(&str, (Load, Leaders))] = &[
     ("bullmq", (Load::BullMq, Leaders::Spread)),
     ("commands", (Load::Commands, Leaders::Spread)),
     ("pipelines", (Load::Pipelines, Leaders::Spread)),
+    ("mixes", (Load::Mixes, Leaders::Spread)),
     ("hot-keys", (Load::HotKeys, Leaders::Spread)),
     ("busy-keys", (Load::BusyKeys, Leaders::Spread)),
     ("bullmq-bursts", (Load::BullMqBursts, Leaders::Spread)),
@@ -92,6 +95,7 @@ async fn run_case(
     match load {
         Load::Commands => commands::count_single(&bench, report).await?,
         Load::Pipelines => commands::count_pipelines(&bench, report).await?,
+        Load::Mixes => mixes::count(&bench, report).await?,
         Load::HotKeys => commands::count_hot_keys(&bench, report).await?,
         Load::BusyKeys => busy_keys::count(&bench, report).await?,
         Load::BullMqBursts => queues::count_bursts(&bench, report).await?,

@@ -1,0 +1,70 @@
+//! The commits of mixed pipelines: some that programs send, and generated ones.
+
+use super::Bench;
+use super::commands::{QUIET_COMMITS, encode, median_time, repeat};
+use crate::report::{Report, Summary};
+use crate::scenario::compare_redis::exchange;
+use crate::scenario::compare_redis::pipelines::Pipelines;
+use flotilla_client::Connection;
+use std::time::Instant;
+use tokio::time::sleep;
+
+const COMMITS_MAX: f64 = 5.0;
+const GENERATED_PER_ROUND: usize = 16;
+/// Repetitions, and their commands. `1KB` stands for a value of that size.
+const MIXES: &[(usize, &str)] = &[
+    (1_000, "HMGET hash:@ a b;"),
+    (1_000, "ZSCORE ranks:@ a;"),
+    (1_000, "TTL short:@;"),
+    (1_000, "GET long:@;"),
+    (20, "MULTI; INCR limit:@:#; PTTL limit:@:#; EXEC;"),
+    (20, "MULTI; HGETALL hash:@; EXEC;"),
+    (20, "HGETALL hash:@; MGET short:@ short:1@;"),
+    (20, "MULTI; INCR limit:@:#; EXEC; GET short:@;"),
+    (250, "MULTI; INCR limit:@:#; EXEC; GET long:@;"),
+    (20, "GETEX short:@ EX 600;"),
+    (20, "GET short:@; EXPIRE short:@ 600;"),
+    (1_000, "GETEX long:@ EX 600;"),
+    (500, "SET new:@:# 1KB1KB;"),
+    (500, "HSET row:@:# a 1KB1KB; EXPIRE row:@:# 600;"),
+    (1, "MULTI; INCR short:@; EXEC; GET short:2;"),
+    (1, "GET short:@; MSET short:2 # short:3 #;"),
+    (1, "SET short:@ #; LPUSH queue #;"),
+    (2, "MULTI; INCR short:@; PTTL short:@; EXEC;"),
+    (2, "HGET hash:@ a; GET short:@;"),
+];
+
+pub(super) async fn count(bench: &Bench<'_>, report: &mut Report) -> anyhow::Result<()> {
+    let expand =
+        |count, commands: &str| repeat(count, &commands.replace("1KB", &"v".repeat(1_000)));
+    let data = "SET short:@ 1; SET long:@ 1KB; HSET hash:@ a 1 b 2; ZADD ranks:@ 1 a;";
+    let mut pipelines = Pipelines::new(bench.context.options.seed);
+    let mut connection = Connection::open(bench.site.cluster.redis_addresses()[0]).await?;
+    exchange(&mut connection, &pipelines.expand("start-over")).await?;
+    bench.client(0).pipeline(&encode(&expand(1_000, data), 0)).await?;
+    bench.slow_down()?;
+    let pause = QUIET_COMMITS * bench.commit();
+    for (count, commands) in MIXES {
+        let time = median_time(bench, 0, &expand(*count, commands), pause).await?;
+        let name = format!("{count} times {commands} C");
+        report.ratio(&name, time.div_duration_f64(bench.commit()), ..=COMMITS_MAX);
+    }
+    let mut counts = Vec::new();
+    for round in 0..GENERATED_PER_ROUND * bench.context.options.rounds {
+        let commands = pipelines.choose_joinable(1_000 >> (round % 8));
+        sleep(pause).await;
+        let began = Instant::now();
+        exchange(&mut connection, &commands).await?;
+        let count = began.elapsed().div_duration_f64(bench.commit());
+        if count > COMMITS_MAX {
+            let names = Vec::from_iter(commands.iter().take(30).map(|words| words[0].as_str()));
+            report
+                .figure(format!("{} commands from {}, C", commands.len(), names.join(" ")), count);
+        }
+        counts.push(count);
+    }
+    let counts = Summary::of(counts);
+    report.figure("generated pipelines, C", counts);
+    report.ratio("the worst generated pipeline, C", counts.worst, ..=COMMITS_MAX);
+    Ok(())
+}
