@@ -2,10 +2,12 @@
 
 use crate::error_kind::THE_LIMIT_IS;
 use crate::plan::refusal_reply;
-use crate::{Parsed, Plan, Shape};
+use crate::{Command, Flags, Parsed, Plan, Shape};
 use bytes::Bytes;
 use flotilla_api::redis::Value;
-use flotilla_types::{Key, Operation, Space, Timestamp, WriteRefusal, parse_integer};
+use flotilla_types::{
+    Key, Operation, Purpose, Slot, Space, Timestamp, WriteRefusal, parse_integer,
+};
 
 /// What the checks of arguments depend on.
 #[derive(Clone, Copy, Debug)]
@@ -40,7 +42,18 @@ impl Arguments<'_> {
     }
 
     pub(crate) fn key_of(&self, word: &Bytes) -> Result<Key, Value> {
-        Key::in_space(self.space, word.clone()).map_err(Value::error)
+        let key = Key::in_space(self.space, word.clone());
+        key.or_else(|error| self.stand_in_for(word).ok_or_else(|| Value::error(error)))
+    }
+
+    /// No key has an empty or a very long name. As in Redis, reads and removals find nothing there.
+    #[cold]
+    fn stand_in_for(&self, word: &[u8]) -> Option<Key> {
+        let command = Command::named(self.name.as_bytes())?;
+        let stores_nothing =
+            Flags::READ_ONLY | Flags::WATCH | Flags::DELETES | Flags::POP | Flags::REMOVE;
+        (command.has(stores_nothing) && !command.has(Flags::BLOCKING))
+            .then(|| Key::internal(Purpose::Invalid, Slot::of(word), &[]))
     }
 
     pub(crate) fn value(&self, word: &Bytes) -> Result<Bytes, Value> {

@@ -71,6 +71,6 @@ pub use pass::{
     Attempt, Commit, Commits, Delay, Environment, Pass, Wanted, WantedHead, WantedPage, Written,
 };
 pub use plan::{Plan, Shape, reply_not_kept};
-pub use request::{Answer, CallReply, CallRequest, Caller, Note, reply_bytes};
+pub use request::{Answer, CallReply, CallRequest, Caller, Note, reply_bytes, unshare};
 pub use table::{Command, Flags, LookupError};
 pub use tree::{DetachedPages, SweepStep};

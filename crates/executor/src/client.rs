@@ -41,7 +41,12 @@ pub fn request_of(request: &CallRequest) -> TypedRequest<Bytes> {
 fn routed(request: &CallRequest) -> RoutedCall {
     let call = RoutedCall::new(request.routing_key(), !request.is_read_only(), request.encode());
     let ticket_key = if request.is_guest() { request.ticket_key() } else { None };
-    RoutedCall { ticket_key, has_receipt: request.receipt.is_some(), ..call }
+    RoutedCall {
+        ticket_key,
+        was_held_up: request.was_held_up,
+        has_receipt: request.receipt.is_some(),
+        ..call
+    }
 }
 
 pub fn timeout_of(node: &dyn Gateway, request: &CallRequest) -> Duration {

@@ -9,6 +9,7 @@ use flotilla_protocol::request::{Cause, Failure, FailureReason};
 use flotilla_protocol::scan::{PageFill, ScanPage, ScanRequest};
 use flotilla_types::{
     Feature, IdMap, Instant, Key, KeyRange, Operation, OperationResult, ShardId, Stored,
+    Transaction,
 };
 use futures_util::future::try_join_all;
 use std::collections::{BTreeMap, BTreeSet};
@@ -86,8 +87,12 @@ pub(crate) async fn read_with(
     if keys.is_empty() {
         return Ok(Vec::new());
     }
-    let gets = requests::run(keys.iter().cloned().map(Operation::Get).collect());
-    let gets = if keys.len() > 1 { gets.with_privileges(privileges) } else { gets };
+    let gets = keys.iter().cloned().map(Operation::Get).collect();
+    let gets = if keys.len() > 1 || privileges.value_bytes_max.is_some() {
+        requests::transact(Transaction::of(gets)).with_privileges(privileges)
+    } else {
+        requests::run(gets)
+    };
     let result = gets.send(node, deadline - node.now()).await?;
     Ok(result.results.into_iter().map(stored_of).collect())
 }

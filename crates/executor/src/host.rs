@@ -15,7 +15,6 @@ pub trait Host: Gateway {
     fn note_sample(&self, _key: Key) {}
     /// The local replicas, for one pass. Reads may wait for the disk.
     fn local_store(&self) -> Box<dyn LocalStore + '_>;
-    fn leads(&self, shard: ShardId) -> bool;
     /// Calls [`SlowRun::run`] on another thread. At most one run is in flight.
     fn run_slowly(&self, run: SlowRun) -> Pending<SlowResult>;
     /// Waits until shards that this node leads may have garbage markers.

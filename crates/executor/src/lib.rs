@@ -34,7 +34,7 @@ pub use fetch::first_rows;
 pub use flotilla_commands::NoReplicas;
 pub use host::{Host, Options};
 pub use purger::purge;
-pub use read::{read, read_with};
+pub use read::{fetch_limit, read, read_with};
 pub use receipt::call_with_receipt;
 pub use scheduler::{Executor, SharedState, SlowResult, SlowRun};
 pub use stats::Stats;

@@ -45,11 +45,15 @@ impl Lane {
             let _turn = self.turn.lock().await;
             // The previous waiter first reads the rest of its request.
             yield_once().await;
-            while self.running.available() == 0 {
+            while self.is_full() {
                 node.sleep(POLL_INTERVAL).await;
             }
         };
         timeout_at(node, node.now() + time_max, room).await;
+    }
+
+    pub fn is_full(&self) -> bool {
+        self.running.is_full()
     }
 
     pub fn charge(&self, bytes: usize) -> Permit {

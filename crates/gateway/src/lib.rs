@@ -92,6 +92,11 @@ pub trait Gateway {
         None
     }
 
+    /// Whether this node leads the shard, as far as it knows.
+    fn leads(&self, _shard: ShardId) -> bool {
+        false
+    }
+
     fn sleep(&self, time: Duration) -> Pending<()> {
         self.sleep_until(self.now() + time)
     }

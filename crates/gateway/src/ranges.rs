@@ -163,6 +163,23 @@ pub async fn delete_range(
     Err(PartialDelete { deleted, failure })
 }
 
+/// Those of the ranges that may have keys. It reads them together.
+pub async fn occupied(
+    node: &dyn Gateway,
+    ranges: Vec<KeyRange>,
+    limit: TimeLimit,
+) -> Vec<KeyRange> {
+    if ranges.len() == 1 {
+        return ranges;
+    }
+    let probe = async |range: KeyRange| {
+        let mut pages = KeyPages::new(node, range.clone(), limit);
+        let has_none = pages.next(1).await.is_ok_and(|keys| keys.unwrap_or_default().is_empty());
+        (!has_none || pages.has_more()).then_some(range)
+    };
+    join_all(ranges.into_iter().map(probe)).await.into_iter().flatten().collect()
+}
+
 /// Like [`delete_range`], for very many keys: each request has a whole page of one shard, and no
 /// shard waits for another.
 pub async fn delete_by_shard(

@@ -33,6 +33,9 @@ pub struct RoutedCall {
     /// fails instead of waiting for a leader. Only the client's node knows this.
     #[borsh(skip)]
     pub ticket_key: Option<Key>,
+    /// Whether an earlier attempt has met a failover. Only the client's node knows this.
+    #[borsh(skip)]
+    pub was_held_up: bool,
 }
 
 impl RoutedCall {
@@ -44,6 +47,7 @@ impl RoutedCall {
             has_receipt: false,
             may_take_items: false,
             ticket_key: None,
+            was_held_up: false,
         }
     }
 }
@@ -126,6 +130,10 @@ pub struct Privileges {
     /// fails it with `Cause::KeysInUse` instead.
     #[borsh(skip)]
     pub is_try: bool,
+    /// Its sender has another way to read larger values. So the coordinator gives them no more
+    /// space than this, and fails it as too large instead.
+    #[borsh(skip)]
+    pub value_bytes_max: Option<u32>,
 }
 
 /// Why a commit may pass although space is short.
@@ -141,11 +149,11 @@ pub enum Relief {
 
 impl Privileges {
     pub const TRY: Privileges =
-        Privileges { reservation: None, relief: Relief::None, is_try: true };
+        Privileges { reservation: None, relief: Relief::None, is_try: true, value_bytes_max: None };
 
     /// Those that concern a leader.
     pub fn at_shard(self) -> Privileges {
-        Privileges { is_try: false, ..self }
+        Privileges { is_try: false, value_bytes_max: None, ..self }
     }
 }
 

@@ -292,7 +292,9 @@ impl Request {
         let has_ttl = |change: &Change| match change {
             Change::Edit(edit) => matches!(
                 **edit,
-                Edit::SetDeadline { .. } | Edit::Store { lifetime: Lifetime::Set(_), .. }
+                Edit::SetDeadline { .. }
+                    | Edit::Store { lifetime: Lifetime::Set(_), .. }
+                    | Edit::Patch { lifetime: Lifetime::Set(_), .. }
             ),
             change => matches!(change, Change::Put { ttl: Some(_), .. }),
         };

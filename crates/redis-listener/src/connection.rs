@@ -18,10 +18,16 @@ use std::os::fd::AsRawFd;
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
+use tokio::time::Instant;
 
 const LOG_TARGET: &str = "flotilla_server::redis::connection";
 
 const CLOSE_TIME_MAX: Duration = Duration::from_secs(1);
+/// If its input ends within a command, a client is still sending. Its earlier commands wait this
+/// long for the rest, so that they share a commit.
+const GATHER_TIME: Duration = Duration::from_millis(1);
+/// Then even a client that never stops sending gets its pushes.
+const GATHERED_BYTES_MAX: usize = 2 << 20;
 
 pub(super) async fn serve(
     server: &RedisServer,
@@ -117,8 +123,25 @@ async fn serve_commands(
         if transport.read(&mut input, wait, connection.session()).await? == 0 {
             break;
         }
-        server.metrics.received_bytes.add(input.bytes().len() as u64);
-        connection.receive(input.bytes(), server.node.clock().now().wall, transport).await?;
+        let mut gather_until = None;
+        let mut gathered_bytes = 0;
+        loop {
+            let bytes = input.bytes().len();
+            server.metrics.received_bytes.add(bytes as u64);
+            connection.add_input(input.bytes(), server.node.clock().now().wall, transport).await?;
+            gathered_bytes += bytes;
+            let is_cut = connection.is_within_command();
+            let may_continue =
+                (is_cut || bytes == input.capacity()) && gathered_bytes <= GATHERED_BYTES_MAX;
+            if !may_continue || !connection.may_add_input(bytes) {
+                break;
+            }
+            let until = is_cut.then(|| *gather_until.get_or_insert(Instant::now() + GATHER_TIME));
+            if !Box::pin(transport.read_more(&mut input, until)).await {
+                break;
+            }
+        }
+        connection.run_waiting(transport).await?;
     }
     Ok(())
 }

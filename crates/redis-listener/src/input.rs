@@ -1,7 +1,7 @@
 //! The buffer into which a connection reads its commands.
 //!
-//! Its size limits how many commands run together. It grows while reads fill it and the node has
-//! memory for connections. A connection that waits for its client keeps only the smallest buffer.
+//! It grows while reads fill it and the node has memory for connections. A connection that waits
+//! for its client keeps only the smallest buffer.
 
 use flotilla_types::{Permit, Pool};
 use std::io;

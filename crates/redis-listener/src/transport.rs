@@ -20,6 +20,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::io::AsyncWrite;
 use tokio::task::coop::consume_budget;
+use tokio::time::{Instant, sleep_until};
 
 /// The limit of unsent replies grows with the backlog. So a pipeline needs little memory if either
 /// its commands or its replies are small.
@@ -96,6 +97,32 @@ impl<'a> SocketTransport<'a> {
             }
             self.buffers.note_input_capacity(input.capacity());
             self.note(if is_flushed { wait } else { Wait::ClientToRead }, read)
+        })
+        .await
+    }
+
+    /// Reads further input, if that arrives in time. It sends no pushes, which must follow the
+    /// replies to the waiting commands. After an error, the next read fails too, or finds the end.
+    pub(super) async fn read_more(
+        &mut self,
+        input: &mut Input<'_>,
+        until: Option<Instant>,
+    ) -> bool {
+        if self.is_draining() || self.replies.is_cut_short() {
+            return false;
+        }
+        if let Some(chunk) = self.backlog.pop() {
+            input.set(chunk);
+            return true;
+        }
+        let mut timer = pin!(until.map(sleep_until));
+        poll_fn(|cx| match input.poll_read(&mut self.socket, cx) {
+            Poll::Ready(read) => Poll::Ready(read.is_ok_and(|bytes| bytes > 0)),
+            Poll::Pending => timer
+                .as_mut()
+                .as_pin_mut()
+                .map_or(Poll::Ready(()), |timer| timer.poll(cx))
+                .map(|()| false),
         })
         .await
     }

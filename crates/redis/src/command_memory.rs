@@ -20,10 +20,12 @@ use std::fmt::Display;
 const WORD_BYTES: usize = 64;
 /// Up to this length, a command counts as one operation.
 const SHORT_WORDS_MAX: usize = 5;
-/// A command that needs more is long.
+/// A command is long if it needs more than this, and more than an eighth of the pool.
 const PIPELINED_BYTES_MAX: usize = 256 << 10;
 /// A pipeline reserves in such steps, so that few commands write to the shared count.
 const STEP_BYTES: usize = 32 << 10;
+/// About so many copies of a value exist on its way into the logs.
+const INPUT_COPIES: usize = 6;
 
 /// The memory that a command is about to take.
 #[derive(Clone, Copy)]
@@ -83,10 +85,12 @@ impl<'a> CommandMemory<'a> {
     pub(crate) fn try_add(&mut self, bytes: usize) -> bool {
         let total = self.bytes + bytes;
         if total > self.pipeline.as_ref().map_or(SMALL_BYTES_MAX, Permit::bytes) {
-            if bytes > PIPELINED_BYTES_MAX {
+            let pool = &self.service.settings().pools[PoolId::Pipelines];
+            let limit = PIPELINED_BYTES_MAX.max(pool.bytes_max() / 8);
+            // One pipeline leaves half of the pool to others.
+            if bytes > limit || total > 4 * limit {
                 return false;
             }
-            let pool = &self.service.settings().pools[PoolId::Pipelines];
             let permit = self.pipeline.get_or_insert_with(|| pool.charge(0));
             if !permit.resize(total.next_multiple_of(STEP_BYTES)) {
                 return false;
@@ -94,6 +98,11 @@ impl<'a> CommandMemory<'a> {
         }
         self.bytes = total;
         true
+    }
+
+    /// Counts input whose commands stay while its buffer takes the next bytes.
+    pub(crate) fn try_keep_input(&mut self, bytes: usize) -> bool {
+        (0..INPUT_COPIES).all(|_| self.try_add(bytes))
     }
 
     /// Waits until there is memory for a command.

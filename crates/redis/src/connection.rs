@@ -3,7 +3,7 @@
 use crate::command_memory::{CommandMemory, Cost, too_large};
 use crate::dispatch::Accepted;
 use crate::held_memory::{Held, HeldMemory};
-use crate::pipeline::Pipeline;
+use crate::pipeline::{self, Pipeline};
 use crate::requests::MEMORY_WAIT_MAX;
 use crate::tracking::Tracking;
 use crate::{Service, Session, Tools, Transport, TransportError, User, blocking};
@@ -55,7 +55,7 @@ impl<'a> Connection<'a> {
 
     /// Whether it has neither a part of a command nor a large transaction.
     pub fn is_idle(&self) -> bool {
-        !self.reader.is_in_array() && self.reader.bytes() == 0 && self.held.bytes() == 0
+        !self.is_within_command() && self.held.bytes() == 0
     }
 
     /// Call this when no more input follows. Sending the last replies may take long.
@@ -73,6 +73,17 @@ impl<'a> Connection<'a> {
     /// If the transport fails. The connection must then close.
     pub async fn receive(
         &mut self,
+        input: &[u8],
+        now: Timestamp,
+        transport: &mut dyn Transport,
+    ) -> Result<(), TransportError> {
+        self.add_input(input, now, transport).await?;
+        self.run_waiting(transport).await
+    }
+
+    /// The first half of [`Connection::receive`]. The last commands may wait for later ones.
+    pub async fn add_input(
+        &mut self,
         mut input: &[u8],
         now: Timestamp,
         transport: &mut dyn Transport,
@@ -81,13 +92,12 @@ impl<'a> Connection<'a> {
         self.session.presence.note_input();
         self.session.subscriptions.end_series();
         let bytes = self.reader.bytes() + input.len();
-        let lanes = &self.service.settings().admission.lanes;
-        if let Some(lane) = lanes.of(self.session.database, bytes, &*self.service.node) {
+        if let Some(lane) = self.lane_for(bytes) {
             // Finishing a large command frees its memory soonest.
-            if self.reader.bytes() <= SMALL_BYTES_MAX {
+            if self.reader.bytes() <= SMALL_BYTES_MAX && self.lane.is_none() {
                 Box::pin(self.wait_for_lane(lane, transport)).await;
             }
-            self.lane = Some(lane.charge(bytes));
+            self.lane.get_or_insert_with(|| lane.charge(bytes - input.len())).add(input.len());
         }
         while !self.has_ended() && !input.is_empty() {
             let is_unauthenticated = self.session.user.rights().is_none();
@@ -102,14 +112,7 @@ impl<'a> Connection<'a> {
                     break;
                 }
             }
-            let mut alone = self.pipeline.add(self.session.accept(frame), &mut self.session);
-            if let Some(command) = alone.take_if(|command| self.pipeline.would_begin_group(command))
-            {
-                transport.note_parsed(input, 0);
-                Box::pin(self.pipeline.run(&mut self.session, transport)).await?;
-                self.make_room(transport).await?;
-                alone = self.pipeline.add(command, &mut self.session);
-            }
+            let alone = self.pipeline.add(self.session.accept(frame), &mut self.session);
             if alone.is_none() && !self.pipeline.is_full() && !self.running.is_long() {
                 continue;
             }
@@ -134,12 +137,40 @@ impl<'a> Connection<'a> {
             poll_fn(|cx| transport.poll_proceed(cx)).await;
         }
         transport.note_parsed(input, self.reader.bytes());
+        Ok(())
+    }
+
+    /// Whether it has only the start of a command.
+    pub fn is_within_command(&self) -> bool {
+        self.reader.is_in_array() || self.reader.bytes() > 0
+    }
+
+    /// Whether commands wait, and further input may join them. If so, it counts the last input,
+    /// which had so many bytes.
+    pub fn may_add_input(&mut self, bytes: usize) -> bool {
+        !self.pipeline.is_empty()
+            && !self.has_ended()
+            && self.reader.bytes() <= pipeline::BYTES_MAX
+            && self.lane_for(bytes).is_none_or(|lane| !lane.is_full())
+            && self.running.try_keep_input(bytes)
+    }
+
+    /// The second half of [`Connection::receive`].
+    pub async fn run_waiting(
+        &mut self,
+        transport: &mut dyn Transport,
+    ) -> Result<(), TransportError> {
         self.pipeline.run(&mut self.session, transport).await?;
         self.running.release();
         self.lane = None;
         self.count_held_bytes().await;
         self.session.append_invalidations(transport.replies());
         self.make_room(transport).await
+    }
+
+    fn lane_for(&self, bytes: usize) -> Option<&'a Lane> {
+        let lanes = &self.service.settings().admission.lanes;
+        lanes.of(self.session.database, bytes, &*self.service.node)
     }
 
     async fn wait_for_lane(&self, lane: &Lane, transport: &mut dyn Transport) {
@@ -153,6 +184,10 @@ impl<'a> Connection<'a> {
     #[inline]
     fn try_count(&mut self, words: &[Bytes]) -> bool {
         let Ok(cost) = Cost::of(words, &self.session.multi, self.service) else { return false };
+        if !self.pipeline.is_empty() && self.session.multi.is_open() {
+            // Until the pipeline has run, its permit covers the open transaction too.
+            return self.running.try_add(cost.running_bytes + cost.held_bytes);
+        }
         !self.outgrows_permit(cost) && self.running.try_add(cost.running_bytes)
     }
 

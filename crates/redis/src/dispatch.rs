@@ -196,7 +196,7 @@ impl Session<'_> {
         }
     }
 
-    fn track_transaction(&mut self) -> bool {
+    pub(crate) fn track_transaction(&mut self) -> bool {
         planted_bug!(self.service.node, MultiNotTracked, return false);
         self.tracking.begin_transaction(self.multi.queued(), &mut *self.user)
     }

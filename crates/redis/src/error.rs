@@ -3,7 +3,7 @@
 use crate::Service;
 use flotilla_api::redis::Value;
 use flotilla_commands::ErrorKind;
-use flotilla_protocol::request::{Failure, FailureReason};
+use flotilla_protocol::request::{Cause, Failure, FailureReason};
 use flotilla_types::Outcome;
 
 #[derive(Clone)]
@@ -12,7 +12,7 @@ pub(crate) enum BatchError {
     /// By an executor. Nothing was applied.
     Refused(Value),
     Failed(Failure),
-    /// It has had no effect. Other replies of its pipeline must be read first.
+    /// It has had no effect, and needs a step with fewer commands.
     Postponed,
 }
 
@@ -34,11 +34,12 @@ impl BatchError {
 
     pub(crate) fn lacks_space(&self) -> bool {
         let BatchError::Failed(failure) = self else { return false };
-        failure.lacks_space() && failure.outcome == Outcome::NotApplied
+        (failure.lacks_space() || failure.cause() == Some(Cause::FullSessions))
+            && failure.outcome == Outcome::NotApplied
     }
 
     /// Whether nothing was applied, and the commands may succeed in another form.
-    pub(crate) fn is_refusal(&self) -> bool {
+    fn is_refusal(&self) -> bool {
         self.may_succeed_alone(2) || self.lacks_space()
     }
 

@@ -233,7 +233,7 @@ pub(crate) async fn flush(
     ranges: impl IntoIterator<Item = KeyRange>,
     service: &Service,
 ) -> Result<Value, Value> {
-    for range in ranges {
+    for range in ranges::occupied(&*service.node, Vec::from_iter(ranges), TIME_LIMIT).await {
         let admission = &service.settings().admission;
         let deleted = ranges::delete_by_shard(&*service.node, admission, range, TIME_LIMIT).await;
         deleted.map_err(|failure| match service.failure_reply(failure) {

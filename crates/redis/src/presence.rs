@@ -38,6 +38,11 @@ impl PresenceWatch {
         self.presence.is_closed()
     }
 
+    /// Only for commands within [`PresenceWatch::poll_during`], which wakes them.
+    pub(crate) fn closed(&self) -> impl Future<Output = ()> {
+        poll_fn(|_| if self.is_closed() { Poll::Ready(()) } else { Poll::Pending })
+    }
+
     /// Whether items that a command takes now would probably reach nobody.
     pub(crate) fn has_lost_reader(&self) -> bool {
         self.has_stalled.get() || self.presence.state() >= ClientState::GaveUp
@@ -92,6 +97,9 @@ impl PresenceWatch {
                 self.check(transport, cx);
             } else if transport.poll_closed(cx).is_ready() {
                 self.presence.note_closed(self.node.now());
+            }
+            if self.is_closed() {
+                cx.waker().wake_by_ref();
             }
             result
         })

@@ -20,6 +20,7 @@ pub(crate) const MEMORY_WAIT_MAX: Duration = Duration::from_secs(5);
 const CROWDED_REPLY_BYTES_MAX: usize = 16 << 10;
 /// While memory for replies is short, one reply may take this part of what is left.
 const CROWDED_REPLY_DIVISOR: usize = 8;
+const STEP_SPACE_MAX: usize = 8 << 20;
 
 /// The result of [`Service::try_transaction`].
 pub(crate) enum Tried {
@@ -99,6 +100,17 @@ impl Service {
             || bytes() <= CROWDED_REPLY_BYTES_MAX.max(self.crowded_reply_share())
     }
 
+    /// For the replies of one step of a pipeline. It exceeds [`Service::reply_share`], because the
+    /// shards get equal parts, and because short items take more memory than bytes.
+    pub(crate) fn step_space(&self) -> usize {
+        let usual = (4 * self.reply_share())
+            .min(STEP_SPACE_MAX)
+            .min(self.settings().call_limits.new_bytes_max);
+        let space =
+            if self.unread().is_crowded() { usual.min(self.crowded_reply_share()) } else { usual };
+        space.max(CROWDED_REPLY_BYTES_MAX)
+    }
+
     /// A reply of any size fits while half of the pool is free. So the memory has room for that
     /// half and the largest reply. While slow clients hold a part of it, others share the rest.
     fn crowded_reply_share(&self) -> usize {
@@ -154,13 +166,16 @@ impl Service {
         self.submit(typed)?.await
     }
 
-    /// Runs a small transaction whose commands could also be a call.
-    pub(crate) async fn try_transaction(&self, transaction: Transaction) -> Result<Tried, Failure> {
-        let mut privileges = Privileges::default();
+    /// Runs a transaction whose commands could also be a call.
+    pub(crate) async fn try_transaction(
+        &self,
+        transaction: Transaction,
+        mut privileges: Privileges,
+    ) -> Result<Tried, Failure> {
         let mut running = None;
         if !transaction.is_read_only() && self.spans_shards(transaction.keys()) {
             if self.node.allows(Feature::Ages) {
-                privileges = Privileges::TRY;
+                privileges.is_try = true;
             } else if transaction.checks.is_empty() {
                 running = self.begin_write(|| transaction.keys().cloned());
             }
@@ -234,7 +249,7 @@ impl Service {
 }
 
 /// The size that the limits for large replies apply to. A single get has only its value.
-pub(crate) fn result_bytes(results: &[OperationResult]) -> usize {
+fn result_bytes(results: &[OperationResult]) -> usize {
     match results {
         [OperationResult::Value { value, .. }] => value.len(),
         _ => results.iter().map(OperationResult::bytes).sum(),

@@ -6,7 +6,9 @@
 use crate::{Service, User, keyspace};
 use bytes::Bytes;
 use flotilla_api::redis::Value;
-use flotilla_commands::{ErrorKind, Invocation, ScriptCacheCommand, ScriptId, ScriptUse};
+use flotilla_commands::{
+    CallRequest, ErrorKind, Invocation, ScriptCacheCommand, ScriptId, ScriptUse,
+};
 use flotilla_gateway::requests;
 use flotilla_protocol::call::{Question, Topic};
 use flotilla_protocol::request::{Failure, FailureReason};
@@ -50,6 +52,8 @@ pub(crate) struct CallScripts {
     brought: Vec<(usize, ScriptUse)>,
     /// The commands that name an unknown script, which are kept here while the call runs.
     unknown: Vec<(usize, Invocation)>,
+    /// Likewise, the units of all commands.
+    units: Vec<u32>,
 }
 
 impl ScriptCache {
@@ -137,15 +141,20 @@ impl CallScripts {
     }
 
     /// An executor may still have a script that was flushed, so it must not see these commands.
-    pub(crate) fn take_unknown(&mut self, commands: &mut Vec<Invocation>) {
+    pub(crate) fn take_unknown(&mut self, call: &mut CallRequest) {
+        self.units.clone_from(&call.units);
         for (at, invocation) in self.unknown.iter_mut().rev() {
-            *invocation = commands.remove(*at);
+            *invocation = call.commands.remove(*at);
+            if !call.units.is_empty() {
+                call.units.remove(*at);
+            }
         }
     }
 
-    pub(crate) fn put_unknown_back(&mut self, commands: &mut Vec<Invocation>) {
+    pub(crate) fn put_unknown_back(&mut self, call: &mut CallRequest) {
+        call.units = std::mem::take(&mut self.units);
         for (at, invocation) in &mut self.unknown {
-            commands.insert(*at, std::mem::take(invocation));
+            call.commands.insert(*at, std::mem::take(invocation));
         }
     }
 

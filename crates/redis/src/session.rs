@@ -85,10 +85,11 @@ impl<'a> Session<'a> {
     /// Appends the reply to a command of a pipeline.
     #[inline]
     pub(crate) fn append_reply(&self, command: &Command, reply: Value, replies: &mut Replies) {
-        if matches!(reply, Value::Error(_)) {
-            self.tools.note_failure(command, 1);
-        }
+        let errors_before = replies.error_count();
         replies.push(reply, self.protocol);
+        if let errors @ 1.. = replies.error_count() - errors_before {
+            self.tools.note_failure(command, errors);
+        }
     }
 
     /// Appends messages that are not replies, until they fill a piece or none is left. Then `cx` is

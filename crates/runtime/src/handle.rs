@@ -188,6 +188,10 @@ impl Gateway for NodeHandle {
         self.with_node(|node| node.route_of(group))
     }
 
+    fn leads(&self, shard: ShardId) -> bool {
+        self.with_node(|node| node.route_of(shard.group()) == Some(node.id()))
+    }
+
     fn copy_bytes(&self) -> u32 {
         self.with_node(|node| node.view().copy_bytes()) as u32
     }

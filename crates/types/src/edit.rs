@@ -1,6 +1,6 @@
 //! Changes that keep a part of what a key has: its deadline, or some of its value.
 
-use crate::{Tag, Timestamp, Ttl};
+use crate::{Patch, Tag, Timestamp, Ttl};
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 
@@ -37,6 +37,9 @@ pub enum Edit {
     /// Changes no row, but counts as a write for `Expected::AbsentSince`. It stands for a key that
     /// one commit has created and removed. Needs `Feature::RecentRemovals`.
     Touch,
+    /// Like `Store`, with several ranges. If it keeps the value, watches see a new deadline. Needs
+    /// `Feature::JoinedCalls`.
+    Patch { tag: Tag, patch: Patch, lifetime: Lifetime },
 }
 
 /// The effect of [`Edit::Store`] on the deadline.
@@ -74,6 +77,7 @@ impl Edit {
             Edit::Store { prefix, middle, suffix, .. } => {
                 *prefix as usize + middle.len() + *suffix as usize
             }
+            Edit::Patch { patch, .. } => patch.length as usize,
             Edit::SetDeadline { .. } | Edit::Detach | Edit::Touch => 0,
         }
     }

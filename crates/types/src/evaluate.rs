@@ -136,17 +136,12 @@ impl KeyState<'_> {
                 self.put(Tag::STRING, value.into(), old_deadline)
             }
             Edit::Store { tag, prefix, middle, suffix, lifetime } => {
-                let old = self.before.map_or(&[][..], |stored| &stored.value);
-                let Some(value) = join(old, *prefix as usize, middle, *suffix as usize) else {
-                    return self.fail_condition();
-                };
-                let deadline = match lifetime {
-                    Lifetime::Keep => self.before.and_then(|stored| stored.head.deadline),
-                    Lifetime::Clear => None,
-                    // The history of changes uses 0 for "no deadline".
-                    Lifetime::Set(ttl) => Some(ttl.deadline(self.clock).max(Timestamp(1))),
-                };
-                self.put(*tag, value, deadline)
+                self.store(*tag, *lifetime, |old| {
+                    join(old, *prefix as usize, middle, *suffix as usize)
+                })
+            }
+            Edit::Patch { tag, patch, lifetime } => {
+                self.store(*tag, *lifetime, |old| patch.apply(old))
             }
             Edit::Detach => self.delete(),
             Edit::Touch => (MutationResult::Deleted { deleted: false }, KeyUpdate::Keep),
@@ -161,6 +156,24 @@ impl KeyState<'_> {
                 }
             }
         }
+    }
+
+    fn store(
+        &self,
+        tag: Tag,
+        lifetime: Lifetime,
+        build: impl FnOnce(&[u8]) -> Option<Bytes>,
+    ) -> Evaluated {
+        let Some(value) = build(self.before.map_or(&[], |stored| &stored.value)) else {
+            return self.fail_condition();
+        };
+        let deadline = match lifetime {
+            Lifetime::Keep => self.before.and_then(|stored| stored.head.deadline),
+            Lifetime::Clear => None,
+            // The history of changes uses 0 for "no deadline".
+            Lifetime::Set(ttl) => Some(ttl.deadline(self.clock).max(Timestamp(1))),
+        };
+        self.put(tag, value, deadline)
     }
 
     fn fail_condition(&self) -> Evaluated {

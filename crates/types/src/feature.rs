@@ -86,6 +86,8 @@ pub enum Feature {
     HotKeyQuestions,
     /// Reservations have ages, and busy keys have homes.
     Ages,
+    /// A call marks the commands that a pipeline has joined, and an edit has several ranges.
+    JoinedCalls,
 }
 
 impl Feature {
@@ -133,7 +135,8 @@ impl Feature {
             | Feature::ReplicaSetting
             | Feature::LoopDelays
             | Feature::HotKeyQuestions
-            | Feature::Ages => 5,
+            | Feature::Ages
+            | Feature::JoinedCalls => 5,
         }
     }
 

@@ -103,6 +103,11 @@ impl Key {
         if has_purpose { self.bytes.get(INTERNAL_PREFIX_BYTES..) } else { None }
     }
 
+    /// See [`Purpose::Invalid`].
+    pub fn is_stand_in(&self) -> bool {
+        self.internal_name(Purpose::Invalid).is_some()
+    }
+
     pub fn space(&self) -> Space {
         self.space
     }

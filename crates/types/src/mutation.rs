@@ -142,6 +142,7 @@ impl Mutation {
     pub fn needs_old_value(&self) -> bool {
         match self.as_edit() {
             Some(Edit::Store { prefix, suffix, .. }) => *prefix > 0 || *suffix > 0,
+            Some(Edit::Patch { patch, .. }) => patch.kept > 0,
             _ => self.rewrites_value(),
         }
     }
@@ -152,7 +153,10 @@ impl Mutation {
 
     /// Whether it changes only the deadline.
     pub fn keeps_value(&self) -> bool {
-        matches!(&self.change, Change::Edit(edit) if matches!(**edit, Edit::SetDeadline { .. }))
+        match self.as_edit() {
+            Some(Edit::Patch { patch, .. }) => patch.keeps_value(),
+            edit => matches!(edit, Some(Edit::SetDeadline { .. })),
+        }
     }
 
     /// Bytes of the key and the value.

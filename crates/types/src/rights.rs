@@ -61,6 +61,7 @@ impl Rights {
     pub fn allows_key(&self, access: KeyAccess, key: &Key) -> bool {
         self.is_admin
             || self.databases.contains(key.space()) && self.allows_name(access, key.as_bytes())
+            || key.is_stand_in()
     }
 
     /// For a channel, or for a key whose database is checked separately.

@@ -24,7 +24,8 @@ impl Mutation {
             Change::Put { ttl, .. } => *ttl,
             Change::Edit(edit) => match **edit {
                 Edit::SetDeadline { ttl, .. } => ttl,
-                Edit::Store { lifetime: Lifetime::Set(ttl), .. } => Some(ttl),
+                Edit::Store { lifetime: Lifetime::Set(ttl), .. }
+                | Edit::Patch { lifetime: Lifetime::Set(ttl), .. } => Some(ttl),
                 _ => None,
             },
             _ => None,
@@ -43,7 +44,9 @@ impl Mutation {
             Change::Put { ttl, .. } => *ttl = Some(relative),
             Change::Edit(edit) => match &mut **edit {
                 Edit::SetDeadline { ttl, .. } => *ttl = Some(relative),
-                Edit::Store { lifetime, .. } => *lifetime = Lifetime::Set(relative),
+                Edit::Store { lifetime, .. } | Edit::Patch { lifetime, .. } => {
+                    *lifetime = Lifetime::Set(relative)
+                }
                 _ => {}
             },
             _ => {}

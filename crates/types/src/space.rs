@@ -28,6 +28,8 @@ pub enum Purpose {
     Function = 8,
     /// The keyspace events of a key in one commit.
     Events = 9,
+    /// Stands for a name that no key can have. No such row exists.
+    Invalid = 10,
 }
 
 impl Space {

@@ -110,7 +110,10 @@ impl Context<'_> {
         }
         let mut values = Vec::with_capacity(request.commands.len());
         let mut bytes = 0;
-        for invocation in &request.commands {
+        let read_space = request.reply_space.filter(|_| request.is_read_only());
+        let mut begins_unit = !request.units.is_empty();
+        for (at, invocation) in request.commands.iter().enumerate() {
+            self.is_own_unit = begins_unit && request.ends_unit(at);
             self.has_command_written = false;
             let mut value = self.run_invocation(invocation)?;
             if request.is_all_or_nothing && matches!(value, Value::Error(_)) {
@@ -126,6 +129,13 @@ impl Context<'_> {
             }
             bytes += value_bytes;
             check_bytes("returns", bytes, self.limits().reply_bytes_max)?;
+            if read_space.is_some_and(|space| bytes > space as usize) {
+                return Err(Stop::NeedsSpace(bytes as u32));
+            }
+            begins_unit = request.ends_unit(at);
+            if begins_unit {
+                self.overlay.end_unit(self.limits().new_bytes_max)?;
+            }
             values.push(value);
             self.now_micros += 1;
         }

@@ -63,6 +63,8 @@ pub struct Context<'a> {
     has_own_writes: bool,
     /// Whether the current command of the client has written a key. A script is one command.
     has_command_written: bool,
+    /// Whether that command alone is one of the [`CallRequest::units`].
+    is_own_unit: bool,
 }
 
 impl<'a> Context<'a> {
@@ -96,6 +98,7 @@ impl<'a> Context<'a> {
             is_expiring: false,
             has_own_writes: false,
             has_command_written: false,
+            is_own_unit: false,
         }
     }
 

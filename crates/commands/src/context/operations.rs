@@ -93,9 +93,14 @@ impl Context<'_> {
         if let KeyUpdate::Set(after) = update {
             let is_removed = after.is_none();
             self.set_event(events::rule_of(mutation, is_removed));
-            self.write(id, after.map(|Stored { head, value }| Row { tag: head.tag, value, ttl }))?;
+            let row = after.map(|Stored { head, value }| Row { tag: head.tag, value, ttl });
+            self.write_as(id, row, mutation.keeps_value() && !is_removed)?;
             if !is_removed && matches!(mutation.change, Change::Put { ttl: Some(_), .. }) {
                 self.notify(key, Event::EXPIRE)?;
+            }
+            // As in a transaction, each write of `MSET k 1 k 2` is a change.
+            if self.is_own_unit && !self.is_nested() {
+                self.overlay.end_unit(self.limits().new_bytes_max)?;
             }
         }
         Ok(result)

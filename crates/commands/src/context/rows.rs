@@ -7,8 +7,8 @@ use crate::plan::refusal_reply;
 use crate::{Flags, Found, Step};
 use bytes::Bytes;
 use flotilla_types::{
-    Key, KeyAccess, Lifetime, Pages, Stored, Tag, Ttl, ValueType, Version, WriteRefusal,
-    planted_bug,
+    KEY_BYTES_MAX, Key, KeyAccess, Lifetime, Pages, Stored, Tag, Ttl, ValueType, Version,
+    WriteRefusal, planted_bug,
 };
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -246,12 +246,25 @@ impl Context<'_> {
     }
 
     pub(super) fn write(&mut self, id: EntryId, row: Option<Row>) -> Result<(), Stop> {
+        self.write_as(id, row, false)
+    }
+
+    /// With `keeps_value`, watches see only a new deadline.
+    pub(super) fn write_as(
+        &mut self,
+        id: EntryId,
+        row: Option<Row>,
+        keeps_value: bool,
+    ) -> Result<(), Stop> {
+        if self.overlay.entry(id).key.is_stand_in() {
+            return Err(Stop::error(format_args!("a key has 1 to {KEY_BYTES_MAX} bytes")));
+        }
         self.charge(ROW_UNITS + row.as_ref().map_or(0, |row| row.value.len() / 64))?;
         if !self.is_expiring {
             self.note_own_write(id, row.as_ref());
         }
         self.note_write(id, row.as_ref());
-        self.overlay.write(id, row);
+        self.overlay.write(id, row, keeps_value);
         self.check_commit()
     }
 

@@ -7,9 +7,9 @@ use flotilla_types::Operation::Head;
 
 commands! {
     "generic" {
-        "del", -2, ALL, [WRITE], "key...",
+        "del", -2, ALL, [WRITE, DELETES], "key...",
             "Deletes keys atomically", Parse(|a| a.each(delete, Shape::Count));
-        "unlink", -2, ALL, [WRITE, FAST], "key...",
+        "unlink", -2, ALL, [WRITE, FAST, DELETES], "key...",
             "The same as DEL", Parse(|a| a.each(delete, Shape::Count));
         "exists", -2, ALL, [READ_ONLY, FAST], "key...",
             "Counts the keys that exist", Parse(|a| a.each(Head, Shape::Count));

@@ -17,9 +17,9 @@ commands! {
     "generic" {
         "object", -2, NONE, [CONTAINER], "",
             "Commands that describe a key", Parse(help);
-        "object|encoding", 3, KEY, [READ_ONLY], "key",
+        "object|encoding", 3, KEY, [READ_ONLY, READS_PART], "key",
             "Names the closest encoding of Redis", Run(|cx, a| describe(cx, a, encoding));
-        "object|refcount", 3, KEY, [READ_ONLY], "key",
+        "object|refcount", 3, KEY, [READ_ONLY, READS_PART], "key",
             "Returns 1: keys do not share values",
             Run(|cx, a| describe(cx, a, |_, _| Ok(Value::Integer(1))));
         "object|idletime", 3, KEY, [READ_ONLY], "key",
@@ -30,7 +30,7 @@ commands! {
             "Lists the subcommands", Parse(help);
         "memory", -2, NONE, [CONTAINER], "",
             "Commands for sizes", Parse(help);
-        "memory|usage", -3, KEY, [READ_ONLY], "key [SAMPLES count]",
+        "memory|usage", -3, KEY, [READ_ONLY, READS_PART], "key [SAMPLES count]",
             "Returns the stored bytes of a key, before compression", Run(usage);
         "memory|help", 2, NONE, [HELP], "",
             "Lists the subcommands", Parse(help);

@@ -28,10 +28,10 @@ commands! {
             "Sets the value and the time to live", Parse(|a| setex(a, Millis));
         "getset", 3, ONE, [WRITE, DENY_OOM, FAST], "key value",
             "Sets the value and returns the old one", Parse(getset);
-        "getdel", 2, ONE, [WRITE, FAST], "key",
+        "getdel", 2, ONE, [WRITE, FAST, DELETES], "key",
             "Deletes the key and returns its value",
             Parse(|a| get_then(delete(a.key()?)));
-        "delifeq", 3, ONE, [WRITE, FAST, COMPARES], "key value",
+        "delifeq", 3, ONE, [WRITE, FAST, COMPARES, DELETES], "key value",
             "Deletes the key if it has this value", Run(delete_if_equal),
             event: EventRule::Generic("del");
         "getex", -2, ONE, [WRITE, FAST], "key [EX|PX|EXAT|PXAT time|PERSIST]",
@@ -46,9 +46,9 @@ commands! {
             "Returns the length of the value", Parse(|a| a.each(Head, Shape::Length));
         "append", 3, ONE, [WRITE, DENY_OOM, FAST], "key value",
             "Appends to the value", Parse(|a| splice(a, None, &a.words[1]));
-        "getrange", 4, ONE, [READ_ONLY], "key start end",
+        "getrange", 4, ONE, [READ_ONLY, READS_PART], "key start end",
             "Returns a part of the value", Parse(getrange);
-        "substr", 4, ONE, [READ_ONLY], "key start end",
+        "substr", 4, ONE, [READ_ONLY, READS_PART], "key start end",
             "The same as GETRANGE", Parse(getrange);
         "setrange", 4, ONE, [WRITE, DENY_OOM], "key offset value",
             "Overwrites a part of the value", Parse(setrange);

@@ -9,6 +9,7 @@ pub(crate) mod overlay;
 #[cfg(test)]
 mod tests;
 mod wanted;
+mod writes;
 
 pub use commit::{Commit, Written};
 pub use wanted::{Wanted, WantedHead, WantedPage};
@@ -16,12 +17,12 @@ pub use wanted::{Wanted, WantedHead, WantedPage};
 use crate::context::Timer;
 use crate::error_kind::LIMIT_OF;
 use crate::{CallLimits, CallReply, CallRequest, Context, LocalStore, Scripts, Source, Stop};
-use commit::Heads;
 use flotilla_api::redis::Value;
-use flotilla_types::{Change, EventClasses, Instant, Key, Timestamp};
+use flotilla_types::{EventClasses, Instant, Key, Timestamp};
 use groups::{Groups, Load};
-use overlay::{Base, Entry, Overlay};
+use overlay::{Base, Overlay};
 use std::time::Duration;
+use writes::Writer;
 
 /// The parts that all calls of a thread share.
 #[derive(Clone, Copy)]
@@ -131,6 +132,7 @@ impl<'a> Pass<'a> {
         let time_max = attempt.time_max.min(limits.time_max);
         let timer = Timer::new(local_store.now(), self.cpu_start, time_max, self.latest_end);
         self.runs += 1;
+        self.overlay.is_joined = !attempt.request.units.is_empty();
         let mut cx = Context::new(
             self.environment,
             attempt,
@@ -216,8 +218,8 @@ impl<'a> Pass<'a> {
     }
 
     pub fn finish(self) -> Commits {
-        let local_store = self.environment.local_store;
-        let Overlay { mut entries, messages, events, .. } = self.overlay;
+        let environment = self.environment;
+        let Overlay { entries, messages, events, states, .. } = self.overlay;
         let (positions, loads) = self.groups.finish();
         let empty = |load: &Load| Commit {
             bytes: load.bytes,
@@ -227,33 +229,14 @@ impl<'a> Pass<'a> {
             ..Commit::default()
         };
         let mut commits: Vec<Commit> = loads.iter().map(empty).collect();
-        let group_of = |entry: &Entry| positions[entry.user.expect("undone calls leave no entry")];
-        let heads = Heads::new(entries.iter().map(|entry| (group_of(entry), entry)));
-        let mut record_keys = Vec::new();
-        for (entry, record) in commit::records_of(events, &entries) {
-            let (group, key) = (group_of(entry), record.row_key());
-            commits[group].push(&key, Change::Put { value: record.encode(), ttl: None });
-            record_keys.push((group, key));
-        }
-        for entry in entries.iter_mut().filter(|entry| !entry.is_page) {
-            let group = group_of(entry);
-            commits[group].add_check(entry, local_store);
-            if heads.has_moved(group, entry) {
-                commits[group].detach(entry, local_store);
-            }
+        let mut writer = Writer { environment, commits: &mut commits, positions: &positions };
+        for entry in entries.iter().filter(|entry| !entry.is_page) {
+            writer.commit_of(entry).add_check(entry, environment.local_store);
         }
         for (id, value) in messages {
-            commits[group_of(&entries[id])].add_message(&entries[id].key, value);
+            writer.commit_of(&entries[id]).add_message(&entries[id].key, value);
         }
-        for entry in entries {
-            let group = group_of(&entry);
-            if !heads.is_garbage(group, &entry) {
-                commits[group].add_writes(entry);
-            }
-        }
-        for (group, key) in record_keys {
-            commits[group].push(&key, Change::Delete);
-        }
+        writer.write(entries, states, events);
         Commits { commits, positions }
     }
 }

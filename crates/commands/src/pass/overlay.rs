@@ -13,6 +13,8 @@ use std::ops::Bound;
 pub(crate) type EntryId = usize;
 /// The position of a call among those of its pass that have completed.
 pub(crate) type CallNumber = usize;
+/// Rises with each [unit](crate::CallRequest::units) of a pass.
+pub(super) type UnitNumber = u32;
 
 /// The memory of a row besides its key and value.
 const ROW_BYTES: usize = 64;
@@ -43,8 +45,8 @@ pub(crate) struct Entry {
     pub(crate) row: Option<Row>,
     pub(super) base: Base,
     pub(super) is_page: bool,
-    /// The strings that earlier calls have left. Watches get each of them.
-    pub(super) earlier: Vec<Option<Row>>,
+    /// Valid if it has a writer.
+    pub(super) stamp: Stamp,
     /// The last call that wrote it.
     pub(super) writer: Option<CallNumber>,
     /// See [`crate::EventRecord::signer`].
@@ -54,8 +56,25 @@ pub(crate) struct Entry {
     is_touched: bool,
     /// Whether a command of the current call may have returned its value.
     is_returned: bool,
-    /// The last call that has counted the record of its events.
-    recorder: Option<CallNumber>,
+    /// The last unit that has counted the record of its events.
+    recorder: Option<UnitNumber>,
+}
+
+/// Describes the last unit that has written a row.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Stamp {
+    pub(super) unit: UnitNumber,
+    /// Whether it has set only the deadline.
+    pub(super) keeps_value: bool,
+    /// Whether its call has further units.
+    is_joined: bool,
+}
+
+/// A row as a unit has left it. The commit writes each one, so that watches get it.
+pub(super) struct State {
+    pub(super) id: EntryId,
+    pub(super) row: Option<Row>,
+    pub(super) stamp: Stamp,
 }
 
 /// The resources of the current call.
@@ -87,6 +106,7 @@ struct Undo {
     id: EntryId,
     row: Option<Row>,
     writer: Option<CallNumber>,
+    stamp: Stamp,
 }
 
 /// The sizes of the overlay before a call or a command.
@@ -96,6 +116,7 @@ struct Mark {
     messages: usize,
     events: usize,
     first_writes: usize,
+    states: usize,
     internal_rows: usize,
     operations: usize,
     rewritten_bytes: usize,
@@ -105,12 +126,16 @@ struct Mark {
 pub(crate) struct Overlay {
     pub(super) entries: Vec<Entry>,
     pub(super) messages: Vec<(EntryId, Bytes)>,
-    pub(super) events: Vec<(EntryId, Event)>,
+    pub(super) events: Vec<(EntryId, UnitNumber, Event)>,
+    /// Those that later units have replaced.
+    pub(super) states: Vec<State>,
     /// The classes of the events that calls add.
     pub(crate) recorded: EventClasses,
     index: BTreeMap<Key, EntryId>,
     /// The other fields describe this call.
     call: CallNumber,
+    unit: UnitNumber,
+    pub(super) is_joined: bool,
     usage: Usage,
     touched: Vec<EntryId>,
     /// The entries of earlier calls whose bases it has read.
@@ -143,10 +168,17 @@ impl Entry {
         self.writer.is_none() && self.base.version() == version
     }
 
-    /// Whether the commit still writes the state that `undo` has replaced.
+    /// Whether the commit still writes the state of an earlier call that `undo` has replaced. Single
+    /// calls on a collection share one write, which lets a hot queue share its commits cheaply.
     fn keeps(&self, undo: &Undo) -> bool {
-        let is_string = undo.row.as_ref().or(self.row.as_ref()).is_some_and(Row::is_string);
-        undo.writer.is_some() && !self.is_page && is_string
+        let may_share = |row: &Option<Row>, stamp: Stamp| {
+            row.as_ref().is_some_and(|row| !row.is_string())
+                && !stamp.keeps_value
+                && !stamp.is_joined
+        };
+        undo.writer.is_some()
+            && !self.is_page
+            && !(may_share(&undo.row, undo.stamp) && may_share(&self.row, self.stamp))
     }
 }
 
@@ -154,7 +186,7 @@ impl Usage {
     /// The memory of its rows.
     pub(crate) fn bytes(&self) -> usize {
         let overhead = self.keys * KEY_BYTES + self.internal_rows * INTERNAL_ROW_BYTES;
-        let event_bytes = self.events * size_of::<(EntryId, Event)>();
+        let event_bytes = self.events * size_of::<(EntryId, UnitNumber, Event)>();
         overhead + self.key_bytes + event_bytes + self.read_bytes + self.rewritten_bytes
     }
 }
@@ -210,7 +242,7 @@ impl Overlay {
             row: None,
             base: Base::Unread,
             is_page: false,
-            earlier: Vec::new(),
+            stamp: Stamp::default(),
             writer: None,
             signer: None,
             user: None,
@@ -231,7 +263,7 @@ impl Overlay {
         }
     }
 
-    pub(crate) fn write(&mut self, id: EntryId, row: Option<Row>) {
+    pub(crate) fn write(&mut self, id: EntryId, row: Option<Row>, keeps_value: bool) {
         self.usage.rewritten_bytes += value_of(&row).len();
         let entry = &mut self.entries[id];
         let row = std::mem::replace(&mut entry.row, row);
@@ -239,15 +271,33 @@ impl Overlay {
         self.usage.replaces_data |= entry.is_returned
             && row.is_some()
             && !std::ptr::eq(value_of(&row), value_of(&entry.row));
-        let undo = Undo { id, row, writer: entry.writer.replace(self.call) };
-        if undo.writer == entry.writer {
-            self.usage.rewritten_bytes -= value_of(&undo.row).len();
-            self.later_writes.push(undo);
-        } else {
+        let undo = Undo { id, row, writer: entry.writer.replace(self.call), stamp: entry.stamp };
+        let is_new_unit = undo.writer.is_none() || undo.stamp.unit != self.unit;
+        let keeps_value = keeps_value && (is_new_unit || undo.stamp.keeps_value);
+        entry.stamp = Stamp { unit: self.unit, keeps_value, is_joined: self.is_joined };
+        if undo.writer != entry.writer {
             self.usage.internal_rows += usize::from(entry.is_page);
             self.usage.operations += 1;
-            self.first_writes.push(undo);
+            return self.first_writes.push(undo);
         }
+        if is_new_unit && !entry.is_page {
+            self.usage.operations += 1;
+            self.usage.rewritten_bytes += ENCODED_ROW_BYTES + entry.key.as_bytes().len();
+            self.states.push(State { id, row: undo.row.clone(), stamp: undo.stamp });
+        } else {
+            self.usage.rewritten_bytes -= value_of(&undo.row).len();
+        }
+        self.later_writes.push(undo);
+    }
+
+    /// Each state of a row fills the history of its shard with the whole value. So a call with
+    /// several may write only half of `new_bytes_max`, and its pipeline then joins fewer commands.
+    pub(crate) fn end_unit(&mut self, new_bytes_max: usize) -> Result<(), Stop> {
+        self.unit += 1;
+        if self.states.len() == self.call_start.states {
+            return Ok(());
+        }
+        check_bytes("writes", self.usage.rewritten_bytes, new_bytes_max / 2)
     }
 
     pub(crate) fn note_returned(&mut self, id: EntryId) {
@@ -285,14 +335,14 @@ impl Overlay {
     }
 
     pub(crate) fn add_event(&mut self, id: EntryId, event: Event) {
-        if self.entries[id].recorder.replace(self.call) != Some(self.call) {
+        if self.entries[id].recorder.replace(self.unit) != Some(self.unit) {
             self.usage.internal_rows += 1;
             self.usage.operations += TRANSIENT_OPERATIONS;
             self.usage.rewritten_bytes += self.entries[id].key.as_bytes().len();
         }
         self.usage.rewritten_bytes += ENCODED_EVENT_BYTES + event.name.len();
         self.usage.events += 1;
-        self.events.push((id, event));
+        self.events.push((id, self.unit, event));
     }
 
     pub(crate) fn add_reply(&mut self, bytes: usize) {
@@ -369,6 +419,7 @@ impl Overlay {
             messages: self.messages.len(),
             events: self.events.len(),
             first_writes: self.first_writes.len(),
+            states: self.states.len(),
             internal_rows: self.usage.internal_rows,
             operations: self.usage.operations,
             rewritten_bytes: self.usage.rewritten_bytes,
@@ -387,10 +438,14 @@ impl Overlay {
 
     fn undo_writes_since(&mut self, mark: Mark) {
         let later = self.later_writes.drain(..).rev();
-        for Undo { id, row, writer } in later.chain(self.first_writes.drain(mark.first_writes..)) {
+        for Undo { id, row, writer, stamp } in
+            later.chain(self.first_writes.drain(mark.first_writes..))
+        {
             self.entries[id].row = row;
             self.entries[id].writer = writer;
+            self.entries[id].stamp = stamp;
         }
+        self.states.truncate(mark.states);
         self.messages.truncate(mark.messages);
         self.events.truncate(mark.events);
         self.usage.internal_rows = mark.internal_rows;
@@ -421,7 +476,7 @@ impl Overlay {
             let entry = &mut self.entries[undo.id];
             entry.signer = signer.filter(|_| undo.writer.is_none() || entry.signer == signer);
             if entry.keeps(&undo) {
-                entry.earlier.push(undo.row);
+                self.states.push(State { id: undo.id, row: undo.row, stamp: undo.stamp });
             }
         }
         for id in self.touched.drain(..) {
@@ -434,6 +489,7 @@ impl Overlay {
 
     fn start_call(&mut self) {
         self.usage = Usage::default();
+        self.unit += 1;
         self.loaded.clear();
         self.keep_command();
         self.call_start = self.command_start;

@@ -91,7 +91,11 @@ fn shared_commits_equal_one_commit_for_each_call() {
     for round in 0..1000 {
         let texts: Vec<String> = (0..rng.between(1, 6)).map(|_| random_call(&mut rng)).collect();
         let requests: Vec<_> = texts.iter().map(|text| request(&serial, text)).collect();
-        let (replies, result) = run_pass(&shared, &requests, 8 * round);
+        let mut joined = requests.clone();
+        for call in joined.iter_mut().filter(|_| rng.chance(1, 2)) {
+            call.units = (0..call.commands.len() as u32).collect();
+        }
+        let (replies, result) = run_pass(&shared, &joined, 8 * round);
         for ((request, text), reply) in requests.iter().zip(&texts).zip(replies) {
             assert_eq!(reply, (!text.contains('*')).then(|| serial.call(request)), "{texts:?}");
         }
@@ -123,10 +127,40 @@ fn call_that_overfills_its_group_waits() {
 }
 
 #[test]
-fn string_is_written_for_each_call_and_collection_once() {
+fn calls_share_a_write_only_while_they_edit_one_collection() {
     let store = MemoryStore::default();
     assert_eq!(edits_of(&store, &["INCR a; INCR a", "DEL a", "INCR a"]).len(), 3);
-    assert_eq!(edits_of(&store, &["RPUSH a x", "LPOP a", "RPUSH a y", "RPUSH a z"]).len(), 1);
+    assert_eq!(edits_of(&store, &["RPUSH a x", "LPOP a", "RPUSH a y", "RPUSH a z"]).len(), 3);
+    assert_eq!(edits_of(&store, &["RPUSH a x", "EXPIRE a 5", "RPUSH a y"]).len(), 3);
+}
+
+#[test]
+fn joined_call_that_would_flood_the_history_is_refused() {
+    let mut store = MemoryStore::default();
+    store.run("SETRANGE a 2000000 x");
+    let whole = request(&store, &["APPEND a x"; 40].join(";"));
+    let joined = CallRequest { units: (0..40).collect(), ..whole.clone() };
+    assert_eq!(CallRequest::decode(joined.encode()).as_ref(), Ok(&joined));
+    assert!(joined.encode().starts_with(b"\x08\x28\0\0\0\0\0\0\0\x01\0\0\0"));
+    assert!(matches!(store.call(&joined), CallReply::Refused(_)));
+    assert!(matches!(store.call(&whole), CallReply::Done(_)));
+}
+
+#[test]
+fn distant_bits_are_patched_from_level_5() {
+    let mut store = MemoryStore::default();
+    store.run("SETRANGE a 1000000 x");
+    for (level, is_short) in [(4, false), (5, true)] {
+        store.format_level = level;
+        let commits =
+            commits_of(&store, &["SETBIT a 1 1; SETBIT a 9000000 1; SETBIT b 9000000 1"]).commits;
+        assert!(
+            commits[0]
+                .transaction
+                .mutations()
+                .all(|write| (write.encoded_bytes() < 100) == is_short)
+        );
+    }
 }
 
 #[test]
@@ -146,7 +180,7 @@ fn rename_and_delete_write_no_pages() {
     store.run(&format!("RPUSH a{}", " element".repeat(100)));
     let edits = edits_of(&store, &["RENAME a b"]);
     assert!(matches!(edits[..], [Some(Edit::Detach), Some(Edit::Store { .. })]), "{edits:?}");
-    assert_eq!(edits_of(&store, &["LSET a 50 x", "RENAME a b", "DEL b"]), [None, None]);
+    assert_eq!(edits_of(&store, &["LSET a 50 x; RENAME a b; DEL b"]), [None, None]);
 }
 
 #[test]

@@ -13,6 +13,8 @@ use std::sync::Arc;
 const FORMAT: u8 = 1;
 /// Begins a call with the fields of format level 3. These follow, and then a call of [`FORMAT`].
 const FORMAT_WITH_SPACE: u8 = 2;
+/// Begins a call with units. These follow, and then one of the other formats.
+const FORMAT_WITH_UNITS: u8 = 8;
 /// Begins a call with hints. These follow, and then one of the other formats.
 const FORMAT_WITH_HINTS: u8 = 7;
 /// Begins a call that returns a job. One of the other formats follows.
@@ -30,6 +32,10 @@ impl CallRequest {
     pub fn encode(&self) -> Bytes {
         let word_bytes: usize = self.words().map(|word| 8 + word.len()).sum();
         let mut out = BytesMut::with_capacity(FIXED_BYTES + word_bytes);
+        if !self.units.is_empty() {
+            assert_eq!(self.units.len(), self.commands.len(), "each command has a unit");
+            out.write_value(&(FORMAT_WITH_UNITS, &self.units));
+        }
         if self.hints != Hints::default() {
             out.write_value(&(FORMAT_WITH_HINTS, self.hints));
         }
@@ -68,6 +74,7 @@ impl CallRequest {
 
     pub fn decode(bytes: Bytes) -> Result<CallRequest, DecodeError> {
         let mut r = Reader::new(bytes);
+        let units = if r.skip_if(FORMAT_WITH_UNITS) { r.value("units")? } else { Vec::new() };
         let hints = if r.skip_if(FORMAT_WITH_HINTS) { r.value("hints")? } else { Hints::default() };
         let returns_job = r.skip_if(FORMAT_RETURNING);
         let route = if r.skip_if(FORMAT_ROUTED) { Some(r.value("route")?) } else { None };
@@ -85,6 +92,8 @@ impl CallRequest {
             route,
             returns_job,
             hints,
+            units,
+            was_held_up: false,
             absent_since,
             reply_space,
             caller: Arc::new(Caller {
@@ -103,7 +112,10 @@ impl CallRequest {
             is_all_or_nothing: r.bool("all or nothing")?,
         };
         r.finish()?;
-        Ok(request)
+        match request.units.len() {
+            count if count == 0 || count == request.commands.len() => Ok(request),
+            count => Err(DecodeError::Invalid("number of units", count as u64)),
+        }
     }
 }
 

@@ -5,8 +5,7 @@ mod encoding;
 mod tests;
 mod values;
 
-pub use values::reply_bytes;
-pub(crate) use values::unshare;
+pub use values::{reply_bytes, unshare};
 
 use crate::arguments::database;
 use crate::{Command, Flags, Invocation};
@@ -26,12 +25,17 @@ pub struct CallRequest {
     /// Likewise, with `HELLO`.
     pub protocol: Protocol,
     pub commands: Vec<Invocation>,
+    /// For each command, the number of its *unit*: a command or a `MULTI` that a pipeline has
+    /// joined with others. Watches get the changes of each unit, and all replies survive a
+    /// failover. If it is empty, the call is one unit. Needs `Feature::JoinedCalls`.
+    pub units: Vec<u32>,
     /// The commands run only if these keys have these versions. `None` stands for an absent key.
     pub watched: Vec<(Key, Option<Version>)>,
     /// These absent watched keys must also not have been written after these versions of their
     /// shards. Needs `Feature::RecentRemovals`.
     pub absent_since: Vec<(Key, Version)>,
-    /// A call with a larger reply must not write. Needs `Feature::Sessions`.
+    /// A call with a larger reply must not write, and a read-only one is refused. Needs
+    /// `Feature::Sessions`.
     pub reply_space: Option<u32>,
     /// Texts of scripts, by their SHA-1.
     pub scripts: Vec<([u8; 20], Bytes)>,
@@ -54,6 +58,8 @@ pub struct CallRequest {
     pub returns_job: bool,
     /// Needs `Feature::Ages`.
     pub hints: Hints,
+    /// Whether an earlier attempt has met a failover. It is not encoded.
+    pub was_held_up: bool,
 }
 
 /// What the client's node knows about the rivals of a call. Only speed depends on it.
@@ -129,6 +135,7 @@ impl CallRequest {
             space,
             protocol,
             commands,
+            units: Vec::new(),
             watched: Vec::new(),
             absent_since: Vec::new(),
             reply_space: None,
@@ -141,6 +148,7 @@ impl CallRequest {
             route: None,
             returns_job: false,
             hints: Hints::default(),
+            was_held_up: false,
         }
     }
 
@@ -182,6 +190,11 @@ impl CallRequest {
         } else {
             self.route.clone().or_else(|| self.keys().next())
         }
+    }
+
+    /// Whether the command with this index is the last of its unit.
+    pub(crate) fn ends_unit(&self, at: usize) -> bool {
+        at + 1 == self.commands.len() || self.units.get(at) != self.units.get(at + 1)
     }
 
     /// Whether its route is not its first key.

@@ -45,9 +45,12 @@ pub fn reply_bytes(value: &Value) -> usize {
 }
 
 /// Copies the strings of a value, which may be slices of much larger rows.
-pub(crate) fn unshare(value: &mut Value) {
+pub fn unshare(value: &mut Value) {
     match value {
-        Value::Bulk(bytes) => *bytes = bytes.to_vec().into(),
+        Value::Bulk(bytes)
+        | Value::Line(bytes)
+        | Value::BigNumber(bytes)
+        | Value::Verbatim(_, bytes) => *bytes = bytes.to_vec().into(),
         Value::Array(items) | Value::Set(items) => items.iter_mut().for_each(unshare),
         Value::Map(fields) => fields.iter_mut().map(|(_, item)| item).for_each(unshare),
         Value::Pairs(pairs) => pairs.iter_mut().flat_map(|(a, b)| [a, b]).for_each(unshare),

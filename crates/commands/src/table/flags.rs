@@ -74,6 +74,10 @@ bitflags::bitflags! {
         const BY_SHA = 1 << 31;
         /// It stores the script in its argument.
         const LOADS_SCRIPT = 1 << 32;
+        /// It returns only a part of a string, or a fact about it.
+        const READS_PART = 1 << 35;
+        /// It deletes its keys, and writes nothing else.
+        const DELETES = 1 << 36;
         /// It needs `Feature::FieldDeadlines`, because earlier executors lack it.
         const FIELD_DEADLINES = 1 << 40;
     }

@@ -85,7 +85,9 @@ impl Member {
     fn kept_body(&self, commit: &Commit, bytes_max: usize) -> Option<Bytes> {
         let bytes_max = bytes_max + self.call.request.commands.len() * size_of::<Value>();
         let body = self.reply.encode();
-        if body.len() <= KEPT_BYTES_MAX || (commit.takes_data && body.len() <= bytes_max) {
+        // Alone, the reads of a joined call would be repeated after a failover.
+        let keeps_all = commit.takes_data || !self.call.request.units.is_empty();
+        if body.len() <= KEPT_BYTES_MAX || (keeps_all && body.len() <= bytes_max) {
             return Some(body);
         }
         let mut reply = self.reply.clone();
@@ -219,7 +221,7 @@ impl CommitBatch {
             self.members.iter().any(|one| one.call.keys().len() >= QUEUED_KEYS_MAX)
                 || (reservation.is_some() && !node.allows(Feature::Ages));
         let is_try = !self.is_local && (then.is_empty() || !needs_coordinator);
-        let privileges = Privileges { reservation: None, relief, is_try };
+        let privileges = Privileges { relief, is_try, ..Privileges::default() };
         if reservation.is_none()
             && relief == Relief::None
             && let Some(write) = take_single_write(&checks, &mut then)

@@ -170,6 +170,16 @@ impl Client {
         }
     }
 
+    pub(super) fn with_privileges(mut self, holds: Privileges) -> Client {
+        if let Some(limit) = holds.value_bytes_max {
+            for part in &mut self.parts {
+                part.value_bytes_max = part.value_bytes_max.min(limit);
+            }
+            self.space = space_of(&self.parts);
+        }
+        Client { holds, ..self }
+    }
+
     /// Sends a step that the router drops if the client has left.
     pub(super) fn send(
         &self,
@@ -228,7 +238,7 @@ impl Client {
             otherwise: self.merged_branch(false),
             request_id: self.parts[0].transaction.request_id,
         };
-        let mut client = Client::new(self.waiter, transaction, cx);
+        let mut client = Client::new(self.waiter, transaction, cx).with_privileges(self.holds);
         // The order of the checks has changed, but the fingerprint must not.
         for part in &mut client.parts {
             part.fingerprint = self.parts[0].fingerprint;
@@ -236,7 +246,6 @@ impl Client {
         Client {
             is_contended: self.is_contended,
             age: self.age,
-            holds: self.holds,
             may_be_repeated: self.may_be_repeated,
             pauses: self.pauses,
             ..client
@@ -264,7 +273,9 @@ impl Client {
     fn result_limit(&self, memory: &MemoryBudget) -> usize {
         let operations = self.parts.iter().flat_map(|part| part.transaction.operations());
         let gets = operations.filter(|operation| operation.is_get()).count();
-        if gets > 1 { memory.result_bytes_max() } else { Transaction::RESULT_BYTES_MAX }
+        let limit =
+            if gets > 1 { memory.result_bytes_max() } else { Transaction::RESULT_BYTES_MAX };
+        self.holds.value_bytes_max.map_or(limit, |own| limit.min(own as usize))
     }
 
     /// Divides the limit again after a part was refused because it has `refused_bytes` of values.

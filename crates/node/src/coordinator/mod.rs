@@ -131,8 +131,7 @@ impl Coordinator {
                 Request::WriteShard(group, Arc::new(step)).with_privileges(holds.at_shard());
             return turn.follow_ups.push(FollowUp::Send { waiter, request });
         }
-        let mut client = Client::new(waiter, transaction, cx);
-        client.holds = holds;
+        let client = Client::new(waiter, transaction, cx).with_privileges(holds);
         if client.groups.is_empty() {
             client.succeed(true, std::iter::empty(), turn);
         } else {

@@ -140,7 +140,8 @@ impl<'a> Waiter<'a> {
                 self.request.commands.push(Invocation::resolve_or_defer(words));
             }
         }
-        calls::send(&mut self.request, Origin::Blocked, &CallScripts::default(), session).await
+        calls::send(&mut self.request, Origin::Blocked, None, &CallScripts::default(), session)
+            .await
     }
 
     /// In `XREAD`, `$` stands for the last id at the start of the command, not of each try.

@@ -31,10 +31,12 @@ pub(crate) enum Origin {
     Blocked,
 }
 
-/// Returns one reply for each command. After an error, `request` still has its commands.
+/// Returns one reply for each command. After an error, `request` still has its commands. With
+/// `space_max`, it fails for lack of space instead of waiting, or of taking more than that.
 pub(crate) async fn run(
     request: &mut CallRequest,
     origin: Origin,
+    space_max: Option<usize>,
     session: &Session<'_>,
 ) -> Result<Vec<Value>, BatchError> {
     let service = session.service;
@@ -43,22 +45,23 @@ pub(crate) async fn run(
         request.functions = Box::pin(functions::resolve(request, service)).await?;
     }
     let mut scripts = CallScripts::resolve(&request.commands, service).await?;
-    scripts.take_unknown(&mut request.commands);
-    let result = send_with_scripts(request, origin, &scripts, session).await;
-    scripts.put_unknown_back(&mut request.commands);
+    scripts.take_unknown(request);
+    let result = send_with_scripts(request, origin, space_max, &scripts, session).await;
+    scripts.put_unknown_back(request);
     Ok(scripts.finish(result?, &request.caller.rights, service).await)
 }
 
 async fn send_with_scripts(
     request: &mut CallRequest,
     origin: Origin,
+    space_max: Option<usize>,
     scripts: &CallScripts,
     session: &Session<'_>,
 ) -> Result<Vec<Value>, BatchError> {
     if request.commands.is_empty() && request.watched.is_empty() {
         return Ok(Vec::new());
     }
-    match send(request, origin, scripts, session).await? {
+    match send(request, origin, space_max, scripts, session).await? {
         CallReply::Done(answer) if answer.values.len() == request.commands.len() => {
             log_notes(answer.notes, session);
             session.returned_jobs.note_call(request, &answer.values);
@@ -76,6 +79,7 @@ async fn send_with_scripts(
 pub(crate) async fn send(
     request: &mut CallRequest,
     origin: Origin,
+    space_max: Option<usize>,
     scripts: &CallScripts,
     session: &Session<'_>,
 ) -> Result<CallReply, Failure> {
@@ -94,11 +98,24 @@ pub(crate) async fn send(
     let mut promise = None;
     let result = loop {
         let result = if is_read {
-            send_read(request, session).await
+            request.reply_space =
+                space_max.filter(|_| node.allows(Feature::Sessions)).map(|bytes| bytes as u32);
+            match send_read(request, session).await {
+                Err(failure) if failure.lacks_space() && space_max.is_none() => {
+                    Box::pin(service.retry_for_space(async || send_read(request, session).await))
+                        .await
+                }
+                result => result,
+            }
         } else {
             let timeout = attempts.timeout_at(node.now());
             send_write(request, origin, recipient.clone(), space, timeout, session).await
         };
+        if let Ok(CallReply::NeedsSpace(bytes)) = result
+            && space_max.is_some_and(|max| bytes as usize > max)
+        {
+            break Err(Failure::too_many_unread());
+        }
         let is_return =
             || node.allows(Feature::DatabaseSettings) && session.returned_jobs.is_return(request);
         match attempts.remedy(&result, request, is_return, node.now()) {
@@ -111,6 +128,7 @@ pub(crate) async fn send(
             Some(Remedy::DropRoute) => {
                 if let Err(failure) = &result {
                     service.note_refusal_of_route(request, failure);
+                    request.was_held_up |= *failure == Failure::interrupted();
                 }
                 (request.route, running) = (None, None)
             }
@@ -119,7 +137,12 @@ pub(crate) async fn send(
                 space = bytes;
                 drop(promise);
                 let reserve = async || service.settings().unread.promise(bytes);
-                match Box::pin(service.retry_for_space(reserve)).await {
+                let reserved = if space_max.is_some() {
+                    reserve().await
+                } else {
+                    Box::pin(service.retry_for_space(reserve)).await
+                };
+                match reserved {
                     Ok(permit) => promise = Some(permit),
                     Err(failure) => break Err(failure),
                 }

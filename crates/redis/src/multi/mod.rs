@@ -6,13 +6,13 @@ mod histories;
 use crate::calls::{self, Origin};
 use crate::command_memory::too_large;
 use crate::error::BatchError;
-use crate::pipeline::group::is_small;
 use crate::requests::Tried;
 use crate::{Service, Session};
 use bytes::Bytes;
 use flotilla_api::redis::{ARGUMENTS_MAX, Value};
 use flotilla_commands::{Command, ConnectionCommand, Flags, Invocation, Parsed, PubSubCommand};
 use flotilla_feed::Histories;
+use flotilla_protocol::call::Privileges;
 use flotilla_types::{
     Check, Expected, Feature, IdMap, Key, Operation, OperationResult, Space, Transaction,
     planted_bug,
@@ -66,13 +66,13 @@ impl Multi {
         self.queue.as_deref().unwrap_or_default()
     }
 
-    pub(crate) fn into_queued(self) -> Vec<Queued> {
-        self.queue.unwrap_or_default()
+    /// The error is the reply to `EXEC`.
+    pub(crate) fn into_queued(self) -> Result<Vec<Queued>, Value> {
+        self.error.map_or(Ok(self.queue.unwrap_or_default()), Err)
     }
 
-    /// Whether `EXEC` would run its commands in any case.
-    pub(crate) fn is_unconditional(&self) -> bool {
-        self.is_open() && self.watched.is_empty() && self.error.is_none()
+    pub(crate) fn watches_keys(&self) -> bool {
+        !self.watched.is_empty()
     }
 
     pub(crate) fn bytes(&self) -> usize {
@@ -229,13 +229,13 @@ impl Multi {
             return Ok(None);
         }
         let service = session.service;
-        let is_small = is_small(&self);
+        let is_small = is_small(self.cost_in_operations(), self.bytes());
         let Multi { watched, queue, needs_executor, .. } = self;
         let mut queue = queue.unwrap_or_default();
         let watches =
             Vec::from_iter(watched.into_iter().map(|(key, expected)| Check { key, expected }));
         if needs_executor {
-            let result = exec_as_call(&mut queue, &watches, false, session).await;
+            let result = exec_as_call(&mut queue, &watches, None, session).await;
             return replies_of_call(result, queue, service);
         }
         let parsed = || queue.iter().map(|queued| &queued.parsed);
@@ -244,7 +244,7 @@ impl Multi {
             let then = parsed().flat_map(Parsed::operations).cloned().collect();
             let transaction = Transaction { checks: watches.clone(), ..Transaction::of(then) };
             match service
-                .try_transaction(transaction)
+                .try_transaction(transaction, Privileges::default())
                 .await
                 .map_err(|failure| service.failure_reply(failure))?
             {
@@ -254,7 +254,7 @@ impl Multi {
                     return Ok(result.succeeded.then(replies));
                 }
                 Tried::Busy { has_lost } => {
-                    match exec_as_call(&mut queue, &watches, has_lost, session).await {
+                    match exec_as_call(&mut queue, &watches, Some(has_lost), session).await {
                         Err(error) if error.is_refusal_of_call() => {}
                         result => return replies_of_call(result, queue, service),
                     }
@@ -291,6 +291,11 @@ impl Multi {
     }
 }
 
+/// Whether a transaction of this size becomes a call if its keys are busy.
+pub(crate) fn is_small(operations: usize, bytes: usize) -> bool {
+    operations <= 64 && bytes <= 64 << 10
+}
+
 fn into_parsed(queue: Vec<Queued>) -> Vec<Parsed> {
     queue.into_iter().map(|queued| queued.parsed).collect()
 }
@@ -308,10 +313,11 @@ fn replies_of_call(
 }
 
 /// Takes the words of the commands with keys. If the call runs, replaces them with their replies.
+/// `has_lost` is set if they can run as a transaction too, whose writes watches see one by one.
 async fn exec_as_call(
     queue: &mut [Queued],
     watches: &[Check],
-    has_lost: bool,
+    has_lost: Option<bool>,
     session: &mut Session<'_>,
 ) -> Result<(), BatchError> {
     let mut commands = Vec::new();
@@ -333,7 +339,10 @@ async fn exec_as_call(
         commands.push(Invocation { command, words: std::mem::take(words) });
     }
     let mut request = session.call_of(commands);
-    request.hints.has_lost = has_lost;
+    request.hints.has_lost = has_lost == Some(true);
+    if has_lost.is_some() && session.service.node.allows(Feature::JoinedCalls) {
+        request.units = (0..request.commands.len() as u32).collect();
+    }
     for Check { key, expected } in watches.iter().cloned() {
         let version = if let Expected::Version(version) = expected { Some(version) } else { None };
         if let Expected::AbsentSince(version) = expected {
@@ -342,7 +351,7 @@ async fn exec_as_call(
         request.watched.push((key, version));
     }
     planted_bug!(session.service.node, WatchedKeysNotSent, request.watched.clear());
-    let mut values = calls::run(&mut request, Origin::Multi, session).await?.into_iter();
+    let mut values = calls::run(&mut request, Origin::Multi, None, session).await?.into_iter();
     for parsed in sent {
         let value = values.next().expect("each command has a reply");
         if let Some(parsed) = parsed {

@@ -1,162 +1,134 @@
-//! Runs consecutive commands of a connection together.
+//! Runs the commands that have arrived on a connection together (docs/internals/pipelines.md).
 //!
-//! The pipeline divides them into batches, which run in parallel. The commands of one batch take
-//! effect in their order, at one moment. If a batch is refused, its commands run one by one.
+//! A *step* takes all of them, and has a space for their replies. What needs more, or exceeds a
+//! limit, is refused without an effect, and runs in smaller steps.
 //!
-//! Batches are `transactions`, which are faster and exist at every format level. If one of the
-//! commands needs an executor, all batches are `calls` instead. A run of only `gets` first tries
-//! the requests that connections share.
-//!
-//! A `MULTI` or a command on several shards cannot be divided. These form a `group` instead.
+//! | Module | Content |
+//! |---|---|
+//! | `member` | a command or a `MULTI`; the commands that end a step |
+//! | `order` | which members take effect together, and which in parallel |
+//! | `step`; `batch`, `gets` | runs the lanes of a step; the requests of one lane |
+//! | `stride` | the size of the steps after a refusal |
 
-mod calls;
+mod batch;
 mod gets;
-pub(crate) mod group;
-mod transactions;
-mod window;
+mod member;
+mod order;
+mod step;
+mod stride;
 
+use crate::calls::{self, Origin};
 use crate::dispatch::Accepted;
 use crate::error::BatchError;
-use crate::{Service, Session, Transport, TransportError};
+use crate::multi::{Queued, set_if_absent};
+use crate::{Replies, Service, Session, Transport, TransportError};
+use bytes::Bytes;
 use flotilla_api::redis::Value;
-use flotilla_commands::{CallRequest, Command, Invocation, Parsed, Plan};
+use flotilla_commands::{Invocation, Parsed, Plan, reply_bytes};
 use flotilla_protocol::keyspace::SlotMap;
-use flotilla_types::{Operation, ShardId};
-use std::collections::BTreeMap;
+use flotilla_types::{Operation, Permit, SMALL_BYTES_MAX, Transaction};
+use gets::Gets;
+use member::Member;
 use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
-use transactions::TransactionBatch;
-use window::Window;
+use step::Step;
+use stride::Stride;
 
+const COMMANDS_MAX: usize = 1_000;
+pub(crate) const BYTES_MAX: usize = 1 << 20;
+/// The gap before a `SETRANGE` is usually filled already, so it counts with this part of its size.
+const GAP_DIVISOR: usize = 8;
 /// Between two runs, a connection keeps the memory for this many commands.
 const KEPT_COMMANDS_MAX: usize = 16;
 
 pub(crate) struct Pipeline<'a> {
     service: &'a Service,
-    /// It runs before `commands`.
-    group: group::Group,
-    /// These replies follow those to the group.
-    owed: group::OwedReplies,
-    commands: Vec<Queued>,
+    /// The first one is open.
+    members: Vec<Member>,
+    bytes: usize,
+    operations: usize,
     /// As of the first command. If it changed in between, two commands with the same key could run
     /// in parallel.
     slots: Arc<SlotMap>,
-    window: Window<'a>,
-    /// Of the results in the current run.
-    result_bytes: usize,
-    unbatched_runs: u8,
-}
-
-struct Queued {
-    invocation: Invocation,
-    /// With the shard of all its keys. `None` if it needs an executor.
-    plan: Option<(ShardId, Plan)>,
-}
-
-/// Which commands share a batch.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Lane {
-    /// No other command depends on this one.
-    Own,
-    Shard(ShardId),
-    All,
-}
-
-/// A command in the batch with the index `at`.
-struct Placed<Part> {
-    command: &'static Command,
-    at: usize,
-    part: Part,
-}
-
-struct Answer {
-    reply: Value,
-    /// The memory that the node's result has needed.
-    bytes: usize,
-}
-
-/// Commands that take effect together.
-trait Batch: Sized {
-    /// Finds one command in its batch and in the results.
-    type Part;
-    type Results;
-
-    /// The lanes of the first commands, as far as they may run at the same time.
-    fn lanes(commands: &[Queued], slots: &SlotMap, service: &Service) -> Vec<Lane>;
-    fn empty(session: &mut Session<'_>) -> Self;
-    fn add(&mut self, command: Queued) -> Self::Part;
-    fn command_count(&self) -> usize;
-    /// Runs the batches in parallel.
-    async fn run_all(
-        batches: &mut [Self],
-        session: &Session<'_>,
-    ) -> Vec<Result<Self::Results, BatchError>>;
-    fn take_answer(results: &mut Self::Results, part: Self::Part, service: &Service) -> Answer;
-    /// Like [`Batch::run_alone`], for a command whose batch has failed without an effect.
-    async fn run_again(
-        &mut self,
-        part: Self::Part,
-        error: &BatchError,
-        session: &mut Session<'_>,
-    ) -> Result<Answer, BatchError>;
-    /// Nothing else of the connection is in flight, so a read may wait for memory.
-    async fn run_alone(command: Queued, session: &mut Session<'_>) -> Result<Answer, BatchError>;
+    gets: Gets,
 }
 
 impl<'a> Pipeline<'a> {
     pub(crate) fn new(service: &'a Service) -> Pipeline<'a> {
+        let slots = service.node.slots();
         Pipeline {
             service,
-            group: group::Group::default(),
-            owed: group::OwedReplies::default(),
-            commands: Vec::new(),
-            slots: service.node.slots(),
-            window: Window::new(service),
-            result_bytes: 0,
-            unbatched_runs: 0,
+            members: Vec::new(),
+            bytes: 0,
+            operations: 0,
+            slots,
+            gets: Gets::default(),
         }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.commands.is_empty() && self.group.is_empty()
+        self.members.is_empty()
     }
 
     pub(crate) fn is_full(&self) -> bool {
-        self.window.is_full() || self.group.is_full()
+        self.members.len() >= COMMANDS_MAX
+            || self.bytes >= BYTES_MAX
+            || self.operations >= Transaction::OPERATIONS_MAX
     }
 
     /// Returns a command that must run alone, after the earlier ones.
     pub(crate) fn add(
         &mut self,
-        Accepted { parsed, invocation }: Accepted,
+        mut command: Accepted,
         session: &mut Session<'_>,
     ) -> Option<Accepted> {
+        if let Some(reply) = session.prepare(&command.parsed) {
+            command.parsed = Parsed::Reply(reply);
+        }
+        if !session.may_join(&command.parsed)
+            || (self.is_empty() && matches!(command.parsed, Parsed::Reply(_)))
+        {
+            return Some(command);
+        }
         if self.is_empty() {
             self.slots = self.service.node.slots();
         }
-        let plan = match parsed {
-            Parsed::Keys(plan) if let Some(shard) = self.shard_for(&plan.operations) => {
-                for operation in &plan.operations {
-                    self.window.add_operation(shard, operation);
-                }
-                Some((shard, plan))
+        let mut queued = None;
+        if matches!(command.parsed, Parsed::Exec) {
+            match session.take_queued() {
+                Ok(commands) => queued = Some(commands),
+                Err(error) => command.parsed = Parsed::Reply(error),
             }
-            Parsed::NeedsExecutor => {
-                self.window.add_call(&invocation);
-                None
-            }
-            parsed => return self.add_to_group(Accepted { parsed, invocation }, session),
-        };
-        self.commands.push(Queued { invocation, plan });
+        }
+        let mut member = Member::new(command, queued, &self.slots);
+        if let Some(previous) = self.members.last() {
+            member.follows_reply = !previous.is_open();
+        } else if let Some((reply, _)) = member.reply {
+            let Queued { command, words, .. } = member.last;
+            return Some(Accepted {
+                parsed: Parsed::Reply(reply),
+                invocation: Invocation { command, words },
+            });
+        }
+        self.count(&member);
+        self.members.push(member);
         None
     }
 
-    /// `None` if the operations are too large for a batch, or concern several shards.
-    fn shard_for(&self, operations: &[Operation]) -> Option<ShardId> {
-        let mut shards = operations.iter().map(|operation| self.slots.shard_of(operation.key()));
-        let first = shards.next()?;
-        (!window::is_large(operations) && shards.all(|shard| shard == first)).then_some(first)
+    fn count(&mut self, member: &Member) {
+        for Queued { words, parsed, .. } in member.all_commands() {
+            let data_bytes = match parsed {
+                Parsed::Reply(Value::Status(_)) => continue,
+                Parsed::Reply(reply) => reply_bytes(reply),
+                _ => {
+                    parsed.operations().iter().map(Operation::data_bytes).sum::<usize>()
+                        / GAP_DIVISOR
+                }
+            };
+            self.bytes += data_bytes.max(words.iter().map(Bytes::len).sum());
+            self.operations += parsed.operations().len();
+        }
     }
 
     /// Runs the commands, and appends their replies.
@@ -165,137 +137,134 @@ impl<'a> Pipeline<'a> {
         session: &mut Session<'_>,
         transport: &mut dyn Transport,
     ) -> Result<(), TransportError> {
-        if self.is_empty() {
-            return Ok(());
-        }
-        let _space = self.window.begin_run();
-        if !self.group.is_empty() {
-            Box::pin(self.run_group(session, transport)).await?;
-            if group::is_cut_short(session, transport) {
-                self.commands.clear();
-                return Ok(());
+        (self.bytes, self.operations) = (0, 0);
+        match &self.members[..] {
+            [] => Ok(()),
+            [only] if only.has_one_form() => {
+                let only = self.members.pop().expect("it was just matched").last;
+                let command = only.command;
+                session.tools.begin(&only.words);
+                let presence = Rc::clone(&session.presence);
+                let reply = presence.poll_during(pin!(run_single(only, session)), transport).await;
+                session.append_reply(command, reply, transport.replies());
+                end_step(1, session, transport).await;
+                session.publish_activity();
+                Ok(())
             }
-        }
-        if !self.commands.is_empty() {
-            self.run_commands(session, transport).await?;
-        }
-        self.window.end_run(std::mem::take(&mut self.result_bytes));
-        self.append_owed_replies(session, transport.replies());
-        Ok(())
-    }
-
-    async fn run_commands(
-        &mut self,
-        session: &mut Session<'_>,
-        transport: &mut dyn Transport,
-    ) -> Result<(), TransportError> {
-        session.tools.begin(&self.commands[0].invocation.words);
-        let count = self.commands.len();
-
-        if self.can_batch_gets() {
-            self.run_batched_gets(transport, session).await;
-        }
-        if self.commands.iter().all(|command| command.plan.is_some()) {
-            self.run_as::<TransactionBatch>(session, transport).await?;
-        } else {
-            Box::pin(self.run_as::<CallRequest>(session, transport)).await?;
-        }
-        self.commands.shrink_to(KEPT_COMMANDS_MAX);
-
-        let time = session.tools.end(count);
-        self.service.stats.durations.record(time);
-        session.presence.note_run(time, transport).await;
-        session.publish_activity();
-        Ok(())
-    }
-
-    async fn run_as<B: Batch>(
-        &mut self,
-        session: &mut Session<'_>,
-        transport: &mut dyn Transport,
-    ) -> Result<(), TransportError> {
-        while self.commands.len() > 1 {
-            Box::pin(self.run_together::<B>(session, transport)).await?;
-            if !self.is_empty() {
-                // Otherwise its own replies could take the space of the remaining commands.
-                transport.make_room().await?;
-            }
-        }
-        if let Some(last) = self.commands.pop() {
-            let command = last.invocation.command;
-            let presence = Rc::clone(&session.presence);
-            let answer = presence.poll_during(pin!(B::run_alone(last, session)), transport).await;
-            session.append_reply(command, self.reply_of(answer), transport.replies());
-        }
-        Ok(())
-    }
-
-    /// Runs as many of the commands as can run at the same time.
-    async fn run_together<B: Batch>(
-        &mut self,
-        session: &mut Session<'_>,
-        transport: &mut dyn Transport,
-    ) -> Result<(), TransportError> {
-        let (mut batches, parts) = self.divide::<B>(session);
-        let presence = Rc::clone(&session.presence);
-        let mut results =
-            presence.poll_during(pin!(B::run_all(&mut batches, session)), transport).await;
-        // Later commands have already run, so they get their replies even if the transport fails.
-        let mut room = Ok(());
-        for Placed { command, at, part } in parts {
-            let batch = &mut batches[at];
-            let count = batch.command_count();
-            let runs_again =
-                results[at].as_ref().is_err_and(|error| error.may_succeed_alone(count));
-            if runs_again && room.is_ok() {
-                // If this fails, the command does not run: a pop would lose its element.
-                room = transport.make_room().await;
-            }
-            let answer = match &mut results[at] {
-                Ok(results) => Ok(B::take_answer(results, part, self.service)),
-                Err(error) if runs_again && room.is_ok() => {
-                    presence
-                        .poll_during(pin!(batch.run_again(part, error, session)), transport)
-                        .await
+            _ => {
+                let result = Box::pin(self.run_sections(session, transport)).await;
+                let may_have_multi = self
+                    .members
+                    .iter()
+                    .any(|member| matches!(member.last.parsed, Parsed::Exec | Parsed::Reply(_)));
+                self.members.clear();
+                self.members.shrink_to(KEPT_COMMANDS_MAX);
+                if may_have_multi {
+                    session.publish_status()
+                } else {
+                    session.publish_activity()
                 }
-                Err(error) => Err(error.clone()),
-            };
-            session.append_reply(command, self.reply_of(answer), transport.replies());
+                result
+            }
         }
-        room
     }
 
-    /// Takes the first commands. Returns their batches, and the place of each command.
-    fn divide<B: Batch>(&mut self, session: &mut Session<'_>) -> (Vec<B>, Vec<Placed<B::Part>>) {
-        let has_many_gets = self.leading_gets().nth(window::READS_MAX).is_some();
-        let count = if has_many_gets { self.window.single_gets_max() } else { self.commands.len() };
-        let lanes = B::lanes(&self.commands[..count], &self.slots, self.service);
-        assert!(!lanes.is_empty(), "each run makes progress");
-        let mut batches =
-            Vec::with_capacity(lanes.iter().filter(|lane| **lane == Lane::Own).count());
-        let mut parts = Vec::with_capacity(lanes.len());
-        let mut batch_of_lane = BTreeMap::new();
-        for (queued, lane) in self.commands.drain(..lanes.len()).zip(lanes) {
-            let at = match lane {
-                Lane::Own => batches.len(),
-                shared => *batch_of_lane.entry(shared).or_insert(batches.len()),
-            };
-            if at == batches.len() {
-                batches.push(B::empty(session));
-            }
-            let command = queued.invocation.command;
-            parts.push(Placed { command, at, part: batches[at].add(queued) });
-        }
-        (batches, parts)
-    }
+    async fn run_sections(
+        &mut self,
+        session: &mut Session<'_>,
+        transport: &mut dyn Transport,
+    ) -> Result<(), TransportError> {
+        let service = self.service;
+        let empty_call = session.call_of(Vec::new());
+        let mut start = 0;
+        for end in order::section_ends(&self.members) {
+            let keeps_order = order::keeps_order(&self.members[start..end]);
+            let mut stride = Stride::ALL;
+            let mut held = None;
+            while start < end {
+                let rest = &mut self.members[start..end];
+                // Otherwise its own replies could take the space of the remaining commands.
+                let room = if start > 0 { transport.make_room().await } else { Ok(()) };
+                if room.is_err()
+                    || session.presence.is_cut_short()
+                    || transport.replies().is_cut_short()
+                {
+                    give_up(rest, session, transport.replies());
+                    return room;
+                }
+                let held_bytes = held.as_ref().map_or(0, Permit::bytes);
+                let space = service.step_space().saturating_sub(held_bytes);
+                let count = if space > SMALL_BYTES_MAX { stride.count } else { 1 };
+                session.tools.begin(&rest[0].last.words);
+                let step = Step { keeps_order, space, empty_call: &empty_call, session };
+                let progress = session
+                    .presence
+                    .poll_during(pin!(step.run(rest, count, &mut self.gets)), transport)
+                    .await;
+                stride.adapt(&progress, service.reply_share().min(space));
 
-    fn reply_of(&mut self, answer: Result<Answer, BatchError>) -> Value {
-        match answer {
-            Ok(Answer { reply, bytes }) => {
-                self.result_bytes += bytes;
-                reply
+                let ready = rest.iter().take_while(|member| !member.is_open()).count();
+                let accepted = append(&mut rest[..ready], session, transport.replies());
+                let held_bytes = rest[ready..].iter().map(Member::reply_bytes).sum();
+                held =
+                    (held_bytes > 0).then(|| service.settings().unread.buffers.charge(held_bytes));
+                start += ready;
+                end_step(accepted, session, transport).await;
             }
-            Err(error) => error.reply(self.service),
+        }
+        Ok(())
+    }
+}
+
+/// The usual request of a client that waits for each reply. It needs no copy of its arguments.
+async fn run_single(Queued { command, words, parsed }: Queued, session: &mut Session<'_>) -> Value {
+    let service = session.service;
+    match parsed {
+        Parsed::Keys(Plan { operations, shape }) => match service.run_alone(operations).await {
+            Ok(result) => service.reply(shape, &result.results),
+            Err(failure) => service.failure_reply(failure),
+        },
+        Parsed::SetIfAbsent(puts) => {
+            Box::pin(set_if_absent(puts, service)).await.unwrap_or_else(|error| error)
+        }
+        _ => {
+            let mut call = session.call_of(vec![Invocation { command, words }]);
+            match Box::pin(calls::run(&mut call, Origin::Pipeline, None, session)).await {
+                Ok(mut values) => values.remove(0),
+                Err(error) => error.reply(service),
+            }
         }
     }
+}
+
+/// Returns how many of the commands were accepted.
+fn append(members: &mut [Member], session: &Session<'_>, replies: &mut Replies) -> usize {
+    replies.reserve(members.iter().map(Member::reply_bytes).sum());
+    let mut accepted = 0;
+    for member in members {
+        let (reply, _) = member.reply.take().expect("the member has run");
+        if member.last.words.is_empty() {
+            replies.push(reply, session.protocol);
+        } else {
+            accepted += 1;
+            session.append_reply(member.last.command, reply, replies);
+        }
+    }
+    accepted
+}
+
+/// Commands that have run get their replies even if the connection ends, and no others run.
+fn give_up(members: &mut [Member], session: &Session<'_>, replies: &mut Replies) {
+    let has_run = |member: &Member| !member.is_open() && member.commands().next().is_some();
+    let count = members.iter().rposition(has_run).map_or(0, |last| last + 1);
+    for member in members[..count].iter_mut().filter(|member| member.is_open()) {
+        member.set_reply(BatchError::Postponed.reply(session.service));
+    }
+    append(&mut members[..count], session, replies);
+}
+
+async fn end_step(commands: usize, session: &mut Session<'_>, transport: &mut dyn Transport) {
+    let time = session.tools.end(commands);
+    session.service.stats.durations.record(time);
+    session.presence.note_run(time, transport).await;
 }

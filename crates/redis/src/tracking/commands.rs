@@ -68,7 +68,7 @@ impl Session<'_> {
 
 impl Tracking {
     /// `CLIENT CACHING`, with the word that is valid in `mode`.
-    pub(super) fn reverse(&mut self, mode: TrackingMode) -> Result<(), Value> {
+    pub(crate) fn reverse(&mut self, mode: TrackingMode) -> Result<(), Value> {
         let Some(on) = &mut self.on else {
             return Err(Value::error(
                 "CLIENT CACHING can be called only when the client is in tracking mode with OPTIN \

@@ -102,10 +102,6 @@ impl Host for ExecutorHost {
         Box::new(NodeLocalStore::new(&self.node, &self.store))
     }
 
-    fn leads(&self, shard: ShardId) -> bool {
-        self.route_of(shard.group()) == Some(self.id)
-    }
-
     fn run_slowly(&self, run: SlowRun) -> Pending<SlowResult> {
         let (result, finished) = oneshot::channel();
         let (fetches, mut asked) = mpsc::unbounded_channel();
@@ -142,6 +138,10 @@ impl Host for ExecutorHost {
 impl Gateway for ExecutorHost {
     fn send(&self, request: Request, timeout: Duration) -> Pending<Reply> {
         self.node.send(request, timeout)
+    }
+
+    fn leads(&self, shard: ShardId) -> bool {
+        self.route_of(shard.group()) == Some(self.id)
     }
 
     fn replace_recipient(&self, recipient: Option<Recipient>) -> Option<Recipient> {

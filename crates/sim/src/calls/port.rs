@@ -208,6 +208,10 @@ impl Gateway for Port {
         })
     }
 
+    fn leads(&self, shard: ShardId) -> bool {
+        self.view.borrow().led.iter().any(|(led, _)| *led == shard)
+    }
+
     fn replace_recipient(&self, recipient: Option<Recipient>) -> Option<Recipient> {
         self.reactor.recipient.replace(recipient)
     }
@@ -268,10 +272,6 @@ impl Host for Port {
 
     fn local_store(&self) -> Box<dyn LocalStore + '_> {
         Box::new(SimulatedLocalStore(self))
-    }
-
-    fn leads(&self, shard: ShardId) -> bool {
-        self.view.borrow().led.iter().any(|(led, _)| *led == shard)
     }
 
     fn run_slowly(&self, run: SlowRun) -> Pending<SlowResult> {

@@ -147,6 +147,24 @@ async fn back_up(client: Client, tally: Rc<RefCell<Tally>>) {
     tally.borrow_mut().ended_clients += 1;
 }
 
+/// Neither the busy keys nor a backup's pause for them may delay this client much.
+async fn set_unrelated_keys(client: Client, tally: Rc<RefCell<Tally>>) {
+    let mut connection = client.open();
+    let end = client.port.now() + LOAD_TIME;
+    for number in (0..).take_while(|_| client.port.now() < end) {
+        let began = client.port.now();
+        let reply = connection.ask(&format!("SET unrelated{number} 1")).await;
+        let time = client.port.now() - began;
+        if reply.is_err() || time > 20 * COMMIT {
+            tally
+                .borrow_mut()
+                .faults
+                .push(format!("an unrelated SET got {reply:?} after {time:?}"));
+        }
+    }
+    tally.borrow_mut().ended_clients += 1;
+}
+
 fn start(seed: u64, hosts: usize, plant: Option<PlantedFault>) -> World {
     let mut scenario = quiet(hosts, 2 * hosts.max(3) as u32);
     (scenario.plant, scenario.node.fault) = (plant, plant);
@@ -166,6 +184,8 @@ fn run(seed: u64, load: &Load, plant: Option<PlantedFault>) -> Tally {
         world.add_client(host, async move |client| repeat(client, load, rng, tally).await);
     }
     if load.has_backup {
+        let shared = Rc::clone(&tally);
+        world.add_client(0, async move |client| set_unrelated_keys(client, shared).await);
         let tally = Rc::clone(&tally);
         world.add_client(0, async move |client| back_up(client, tally).await);
     }
@@ -180,7 +200,7 @@ fn run(seed: u64, load: &Load, plant: Option<PlantedFault>) -> Tally {
     if let Some(slowest) = tally.steps.last().filter(|(time, _)| *time > load.wait_max()) {
         tally.faults.push(format!("a step has waited too long: {slowest:?}"));
     }
-    if tally.ended_clients < load.clients + usize::from(load.has_backup) {
+    if tally.ended_clients < load.clients + 2 * usize::from(load.has_backup) {
         tally.faults.push("a client still waits".to_owned());
     }
     tally

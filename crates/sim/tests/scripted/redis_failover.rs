@@ -288,6 +288,18 @@ fn short_replies_of_a_pipeline_do_not_depend_on_their_neighbors() {
     }
 }
 
+/// Alone, each of these replies would survive: reads are repeated, and the others are short.
+#[test]
+fn joining_costs_no_reply() {
+    let mut cluster = Cluster::start(3, 5);
+    cluster.ask(0, "SETRANGE long 70000 x").unwrap();
+    cluster.ask(0, "SETRANGE short 30000 x").unwrap();
+    let commands = ["MULTI", "LPUSH n x", "GET short", "EXEC", "GET long"].repeat(12);
+    let replies = cluster.lose_reply(commands.into_iter().map(words).collect(), Duration::ZERO);
+    assert!(replies.iter().all(Result::is_ok) && !format!("{replies:?}").contains("Error"));
+    assert_eq!(cluster.ask(0, "LLEN n"), Ok(Value::Integer(12)));
+}
+
 #[test]
 fn frozen_node_asks_for_the_outcome_before_it_gives_up() {
     for line in ["INCR n", "HINCRBY h f 1", "GETSET k x"] {

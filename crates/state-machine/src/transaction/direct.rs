@@ -12,7 +12,7 @@ pub(crate) fn needs_draft(transaction: &Transaction) -> bool {
     let is_direct = |operation: &Operation| match operation {
         // A draft does not see the garbage markers that its own mutations cause.
         Operation::Write(mutation) => {
-            matches!(mutation.as_edit(), None | Some(Edit::Store { .. }))
+            matches!(mutation.as_edit(), None | Some(Edit::Store { .. } | Edit::Patch { .. }))
                 && mutation.key.internal_name(Purpose::Garbage).is_none()
         }
         Operation::Keep(_) => true,

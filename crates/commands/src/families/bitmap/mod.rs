@@ -19,13 +19,13 @@ const BYTES_PER_UNIT: usize = 32;
 
 commands! {
     "bitmap" {
-        "getbit", 3, ONE, [READ_ONLY, FAST], "key offset",
+        "getbit", 3, ONE, [READ_ONLY, FAST, READS_PART], "key offset",
             "Returns a bit", Run(getbit);
         "setbit", 4, ONE, [WRITE, DENY_OOM], "key offset 0|1",
             "Sets a bit and returns the old one", Run(setbit);
-        "bitcount", -2, ONE, [READ_ONLY], "key [start [end [BYTE|BIT]]]",
+        "bitcount", -2, ONE, [READ_ONLY, READS_PART], "key [start [end [BYTE|BIT]]]",
             "Counts the bits that are set", Run(bitcount);
-        "bitpos", -3, ONE, [READ_ONLY], "key 0|1 [start [end [BYTE|BIT]]]",
+        "bitpos", -3, ONE, [READ_ONLY, READS_PART], "key 0|1 [start [end [BYTE|BIT]]]",
             "Finds the first bit that is clear or set", Run(bitpos);
         "bitop", -4, Keys::range(2, -1, 1), [WRITE, DENY_OOM], "AND|OR|XOR|NOT destination key...",
             "Combines strings bit by bit", Run(bitop),
@@ -34,7 +34,7 @@ commands! {
             "key [GET type offset] [SET|INCRBY type offset number] [OVERFLOW WRAP|SAT|FAIL]...",
             "Reads and changes integers of any width", Run(field::bitfield),
             event: EventRule::Edits("setbit");
-        "bitfield_ro", -2, ONE, [READ_ONLY, FAST], "key [GET type offset]...",
+        "bitfield_ro", -2, ONE, [READ_ONLY, FAST, READS_PART], "key [GET type offset]...",
             "Reads integers of any width", Run(field::bitfield);
     }
 }

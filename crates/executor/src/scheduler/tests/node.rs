@@ -443,6 +443,11 @@ impl Gateway for Node {
         })
     }
 
+    fn leads(&self, shard: ShardId) -> bool {
+        let state = self.0.borrow();
+        matches!(state.replica, Replica::Leader) && !state.is_down(shard.group())
+    }
+
     fn sleep_until(&self, instant: Instant) -> Pending<()> {
         self.0.borrow_mut().timers += 1;
         self.until(move |state| (state.now >= instant).then(|| state.timers -= 1))
@@ -493,11 +498,6 @@ impl Host for Node {
 
     fn local_store(&self) -> Box<dyn LocalStore + '_> {
         Box::new(self.clone())
-    }
-
-    fn leads(&self, shard: ShardId) -> bool {
-        let state = self.0.borrow();
-        matches!(state.replica, Replica::Leader) && !state.is_down(shard.group())
     }
 
     fn run_slowly(&self, run: SlowRun) -> Pending<SlowResult> {

@@ -1,0 +1,187 @@
+//! Turns the rows of a pass into operations, unit by unit. So the history of a shard is the same
+//! as if each unit had its own commit, except that a page is written only once.
+
+use super::overlay::{Base, Entry, EntryId, State, UnitNumber};
+use super::{Commit, Environment};
+use crate::{Event, EventRecord, Row};
+use flotilla_types::{Change, ColdSort, Edit, Feature, Lifetime, Pages, Patch, planted_bug};
+use std::collections::BTreeMap;
+
+/// Strings up to this size are written whole.
+const WHOLE_BYTES_MAX: usize = 128;
+/// A change within this many bytes is written as one range.
+const RANGE_BYTES_MAX: usize = 256;
+
+/// The last unit that has left a head of each collection with pages, by group and id. Two groups
+/// can have the same id if one has read a stale head.
+type Heads = BTreeMap<(usize, u128), UnitNumber>;
+/// In [`Heads`], the collection still exists after the pass.
+const SURVIVES: UnitNumber = UnitNumber::MAX;
+
+/// The events that no record has yet, with the position of the first one.
+type OpenEvents = BTreeMap<EntryId, (usize, Vec<Event>)>;
+
+pub(super) struct Writer<'a> {
+    pub(super) environment: Environment<'a>,
+    pub(super) commits: &'a mut [Commit],
+    /// See [`super::Commits::positions`].
+    pub(super) positions: &'a [usize],
+}
+
+/// The last state of an entry that has had an operation, and the position of that operation.
+type LastWrite<'a> = Option<(&'a State, usize)>;
+
+impl Writer<'_> {
+    pub(super) fn commit_of(&mut self, entry: &Entry) -> &mut Commit {
+        &mut self.commits[self.group_of(entry)]
+    }
+
+    fn group_of(&self, entry: &Entry) -> usize {
+        self.positions[entry.user.expect("undone calls leave no entry")]
+    }
+
+    pub(super) fn write(
+        &mut self,
+        mut entries: Vec<Entry>,
+        mut states: Vec<State>,
+        events: Vec<(EntryId, UnitNumber, Event)>,
+    ) {
+        if entries.iter().all(|entry| entry.writer.is_none()) {
+            return;
+        }
+        let heads = self.find_heads(&entries, &states);
+        states.reserve(entries.len());
+        for (id, entry) in entries.iter_mut().enumerate() {
+            // The sweeper deletes the stored pages of a collection that is gone.
+            if let Some((pages, _)) = Pages::of_key(&entry.key)
+                && heads.get(&(self.group_of(entry), pages.id)) != Some(&SURVIVES)
+            {
+                entry.writer = None;
+            } else if entry.writer.is_some() {
+                states.push(State { id, row: entry.row.clone(), stamp: entry.stamp });
+            }
+        }
+        states.sort_unstable_by_key(|state| (state.stamp.unit, state.id));
+
+        let mut last_writes: Vec<LastWrite> = vec![None; entries.len()];
+        let mut events = events.into_iter().enumerate().peekable();
+        let mut open = OpenEvents::new();
+        for unit in states.chunk_by(|a, b| a.stamp.unit == b.stamp.unit) {
+            let State { id: first, stamp, .. } = unit[0];
+            while let Some((at, (id, _, event))) = events.next_if(|(_, one)| one.1 <= stamp.unit) {
+                open.entry(id).or_insert((at, Vec::new())).1.push(event);
+            }
+            let records = take_records(&mut open, unit, &entries);
+            for record in &records {
+                let put = Change::Put { value: record.encode(), ttl: None };
+                self.commit_of(&entries[first]).push(&record.row_key(), put);
+            }
+            for state in unit {
+                self.write_state(&entries[state.id], state, &mut last_writes[state.id], &heads);
+            }
+            for record in &records {
+                self.commit_of(&entries[first]).push(&record.row_key(), Change::Delete);
+            }
+        }
+        for (entry, last) in entries.into_iter().zip(last_writes) {
+            self.commit_of(&entry).add_result(entry, last.map(|(_, operation)| operation));
+        }
+    }
+
+    fn find_heads(&self, entries: &[Entry], states: &[State]) -> Heads {
+        let earlier = states.iter().map(|state| (&entries[state.id], &state.row, state.stamp.unit));
+        let last = entries.iter().map(|entry| (entry, &entry.row, SURVIVES));
+        let mut heads = Heads::new();
+        for (entry, row, unit) in earlier.chain(last) {
+            if let Some(pages) = row.as_ref().and_then(Row::pages) {
+                let latest = heads.entry((self.group_of(entry), pages.id)).or_default();
+                *latest = unit.max(*latest);
+            }
+        }
+        heads
+    }
+
+    fn write_state<'a>(
+        &mut self,
+        entry: &Entry,
+        state: &'a State,
+        last: &mut LastWrite<'a>,
+        heads: &Heads,
+    ) {
+        let Environment { local_store, format_level, .. } = self.environment;
+        let may_patch = !entry.is_page && Feature::JoinedCalls.is_allowed_at(format_level);
+        let is_only = last.is_none() && state.stamp.unit == entry.stamp.unit;
+        let is_unread = last.is_none() && matches!(entry.base, Base::Unread);
+        let mut old = last.map_or(entry.base.row(), |(state, _)| state.row.as_ref());
+        let group = self.group_of(entry);
+        let commit = &mut self.commits[group];
+        let mut push = |change| {
+            *last = Some((state, commit.transaction.then.len()));
+            commit.push(&entry.key, change);
+        };
+        // Pages that another key takes over must get no garbage marker.
+        if let Some(pages) = old.and_then(Row::pages)
+            && state.row.as_ref().and_then(Row::pages) != Some(pages)
+            && heads.get(&(group, pages.id)).is_some_and(|unit| *unit >= state.stamp.unit)
+        {
+            planted_bug!(local_store, MarkerAfterRename, push(Change::Delete));
+            push(edit(Edit::Detach));
+            old = None;
+        }
+        match &state.row {
+            // This edit deletes a key whose deadline has passed, so no other one may build on it.
+            Some(new) if state.stamp.keeps_value && is_only => {
+                push(edit(Edit::SetDeadline { ttl: new.ttl, rules: Vec::new() }))
+            }
+            Some(new) if state.stamp.keeps_value && may_patch => {
+                let patch = Patch::keeping(&new.value);
+                push(edit(Edit::Patch { tag: new.tag, patch, lifetime: new.lifetime() }))
+            }
+            Some(new) => push(change(old, new, may_patch)),
+            None if old.is_some() || is_unread => push(Change::Delete),
+            None => {}
+        }
+    }
+}
+
+/// One record for each key of the unit that has events, in the order of their first events.
+fn take_records(open: &mut OpenEvents, unit: &[State], entries: &[Entry]) -> Vec<EventRecord> {
+    if open.is_empty() {
+        return Vec::new();
+    }
+    let mut taken = Vec::from_iter(unit.iter().filter_map(|state| open.remove_entry(&state.id)));
+    taken.cold_sort_by_key(|(_, (first, _))| *first);
+    let record = |(id, (_, mut events)): (EntryId, (usize, Vec<Event>))| {
+        events.retain(|event| *event != Event::SIGNED);
+        EventRecord { key: entries[id].key.clone(), events, signer: entries[id].signer }
+    };
+    taken.into_iter().map(record).collect()
+}
+
+fn change(old: Option<&Row>, new: &Row, may_patch: bool) -> Change {
+    let lifetime = match new.ttl {
+        Some(_) if old.is_some_and(|old| old.ttl == new.ttl) => Lifetime::Keep,
+        _ => new.lifetime(),
+    };
+    let old_value = old.map_or(&[][..], |old| &old.value);
+    let store = Edit::store(new.tag, old_value, &new.value, lifetime);
+    // The limit of a database finds the size of a moved collection in its whole head.
+    if may_patch
+        && old.and_then(Row::pages) == new.pages()
+        && let Edit::Store { middle, .. } = &store
+        && middle.len() > RANGE_BYTES_MAX
+        && let Some(patch) = Patch::between(old_value, &new.value, middle.len() / 2)
+    {
+        return edit(Edit::Patch { tag: new.tag, patch, lifetime });
+    }
+    let is_whole = new.is_string() && (old.is_none() || new.value.len() <= WHOLE_BYTES_MAX);
+    if is_whole && new.ttl.is_none() {
+        Change::Put { value: new.value.clone(), ttl: None }
+    } else {
+        edit(store)
+    }
+}
+
+fn edit(edit: Edit) -> Change {
+    Change::Edit(Box::new(edit))
+}

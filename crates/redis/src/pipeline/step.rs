@@ -1,0 +1,81 @@
+//! Runs the first open members of a section, with one batch for each lane.
+
+use super::batch::{self, Batch};
+use super::gets::Gets;
+use super::member::Member;
+use super::order::{self, Lane};
+use super::stride::Progress;
+use crate::Session;
+use flotilla_api::redis::Value;
+use flotilla_commands::{CallRequest, unshare};
+use futures_util::future::{join, join_all};
+
+pub(super) struct Step<'a> {
+    /// See [`order::keeps_order`].
+    pub(super) keeps_order: bool,
+    /// For all its replies. A single member may exceed it.
+    pub(super) space: usize,
+    /// A call of the connection, without commands.
+    pub(super) empty_call: &'a CallRequest,
+    pub(super) session: &'a Session<'a>,
+}
+
+impl Step<'_> {
+    /// The members that stay open have had no effect, nor has any later one with their keys.
+    pub(super) async fn run(
+        &self,
+        members: &mut [Member],
+        count: usize,
+        gets: &mut Gets,
+    ) -> Progress {
+        let mut taken = Vec::with_capacity(count.min(members.len()));
+        taken.extend(members.iter_mut().filter(|member| member.is_open()).take(count));
+        if taken.len() == 1 {
+            Box::pin(self.run_batch(&mut taken, None)).await;
+        } else {
+            self.run_lanes(&mut taken, gets).await;
+        }
+        let mut progress =
+            Progress { taken: taken.len(), answered: 0, reply_bytes: 0, has_errors: false };
+        for (at, member) in taken.into_iter().enumerate() {
+            let Some((reply, bytes)) = &mut member.reply else { continue };
+            // It waits for an earlier member, which may need the pool that counts its values.
+            if progress.answered < at {
+                unshare(reply);
+            }
+            progress.answered += 1;
+            progress.reply_bytes += *bytes;
+            progress.has_errors |= matches!(reply, Value::Error(_));
+        }
+        progress
+    }
+
+    async fn run_lanes(&self, members: &mut [&mut Member], gets: &mut Gets) {
+        let service = self.session.service;
+        let lanes = order::lanes(members, self.keeps_order, &*service.node);
+        let mut of_gets =
+            Vec::with_capacity(lanes.iter().filter(|lane| **lane == Lane::Gets).count());
+        let mut batches: Vec<(Lane, Vec<&mut Member>)> = Vec::new();
+        for (member, lane) in members.iter_mut().zip(lanes) {
+            if lane == Lane::Gets {
+                of_gets.push(&mut **member);
+                continue;
+            }
+            let at = batches.binary_search_by_key(&lane, |(own, _)| *own).unwrap_or_else(|at| {
+                batches.insert(at, (lane, Vec::new()));
+                at
+            });
+            batches[at].1.push(member);
+        }
+        let space = self.space.checked_div(batches.len());
+        let batches =
+            join_all(batches.iter_mut().map(|(_, members)| self.run_batch(members, space)));
+        join(batches, gets.run(of_gets, self.space.min(service.reply_share()), self.session)).await;
+    }
+
+    async fn run_batch(&self, members: &mut [&mut Member], space: Option<usize>) {
+        let Step { empty_call, session, .. } = *self;
+        let result = Batch { members, space, empty_call, session }.run().await;
+        batch::answer(members, result, space.is_none(), session.service);
+    }
+}

@@ -1,0 +1,174 @@
+//! Mixed pipelines: their replies, events and steps.
+
+use super::{Client, start_with};
+use crate::servers::on_one_thread;
+
+#[test]
+fn groups_have_the_replies_of_single_commands_and_few_transactions() {
+    on_one_thread(async |directory| {
+        let (server, address) =
+            start_with(directory.path(), |config| config.shards = Some(3)).await;
+        let mut client = Client::open(address).await;
+        let multi = "MULTI; INCR a; SET b x; INCR b; EXEC";
+        for (between, transactions_max) in [
+            ("MSET a 1 b 2 c 3", 1),
+            ("GET a; MGET a b c; MGET a b; MGET b c", 13),
+            ("MULTI; RPUSH c 1; GET a; EXEC; LLEN c", 20),
+            ("MULTI; INCR a; DISCARD; MULTI; EXEC; EXEC", 20),
+            ("MULTI; INCR a; NONSENSE; EXEC; MULTI; MULTI; PING; EXEC", 20),
+            ("WATCH a; INCR a; MULTI; INCR a; EXEC; SELECT 1; MGET a b; SELECT 0", 30),
+        ] {
+            let commands = [multi; 5].join(&format!("; {between}; "));
+            client.pipeline("FLUSHALL").await;
+            let mut single = Vec::new();
+            for command in commands.split(';') {
+                single.push(client.pipeline(command).await);
+            }
+            client.pipeline("FLUSHALL").await;
+            let before = server.metric("flotilla_transactions_total").await;
+            assert_eq!(client.pipeline(&commands).await, single.join("; "));
+            let count = server.metric("flotilla_transactions_total").await - before;
+            assert!(count <= transactions_max, "{between}: {count}");
+        }
+        server.stop().await;
+    });
+}
+
+#[test]
+fn multi_of_a_refused_group_stays_whole() {
+    on_one_thread(async |directory| {
+        let (server, address) = start_with(directory.path(), |_| {}).await;
+        let mut client = Client::open(address).await;
+        client.pipeline("SETRANGE {a}large 8000000 x").await;
+        let small = "MULTI; INCR a; INCR {a}b; EXEC";
+        let too_large = format!("MULTI; INCR a; {}EXEC", "APPEND {a}large x; ".repeat(60));
+        let replies = client.pipeline(&format!("{small}; {too_large}; {small}")).await;
+        assert_eq!(replies.matches("ERR").count(), 1, "{replies}");
+        assert!(client.pipeline("GET a").await.contains('2'));
+        server.stop().await;
+    });
+}
+
+#[test]
+fn transactions_on_a_hot_key_share_commits() {
+    on_one_thread(async |directory| {
+        let (server, address) =
+            start_with(directory.path(), |config| config.shards = Some(6)).await;
+        let mut clients = Vec::new();
+        for _ in 0..30 {
+            clients.push(Client::open(address).await);
+        }
+        for _ in 0..10 {
+            for (own, client) in clients.iter_mut().enumerate() {
+                client.send(&format!("MULTI; SET {own} x; INCR hot; EXEC")).await;
+            }
+            for client in &mut clients {
+                for _ in 0..4 {
+                    client.reply().await;
+                }
+            }
+        }
+        assert!(clients[0].pipeline("GET hot").await.contains("300"));
+        let calls = server.metric("flotilla_calls_total").await;
+        assert!(calls > 2 * server.metric("flotilla_call_commits_total").await, "{calls}");
+        server.stop().await;
+    });
+}
+
+#[test]
+fn long_mixes_take_one_step() {
+    on_one_thread(async |directory| {
+        let (server, address) =
+            start_with(directory.path(), |config| config.shards = Some(6)).await;
+        for (count, commands) in [
+            (200, "HSET h# a 1; EXPIRE h# 600"),
+            (300, "HMGET h# a"),
+            (300, "GET k#"),
+            (20, "MULTI; INCR k#; PTTL k#; EXEC"),
+            (20, "HGETALL h#; MGET k# k1#"),
+            (20, "MULTI; INCR k#; PING; EXEC; GET k1#; ECHO x; NONSENSE; MSETNX a# 1 b# 1"),
+            (300, "GETEX k# EX 600"),
+        ] {
+            let all = Vec::from_iter((0..count).map(|at| commands.replace('#', &at.to_string())));
+            let before = server.metric("flotilla_redis_duration_seconds_count").await;
+            Client::open(address).await.pipeline(&all.join(";")).await;
+            let steps = server.metric("flotilla_redis_duration_seconds_count").await - before;
+            assert_eq!(steps, 1, "{commands}");
+        }
+        server.stop().await;
+    });
+}
+
+#[test]
+fn joined_transactions_keep_their_events() {
+    on_one_thread(async |directory| {
+        let (server, address) = start_with(directory.path(), |_| {}).await;
+        let mut subscriber = Client::open(address).await;
+        subscriber.ask("SUBSCRIBE __keyspace@0__:{j}k").await;
+        let commands = "MULTI; SET {j}k 1; RPUSH {j}log 1; EXEC; MULTI; DEL {j}k; RPUSH {j}log 2; EXEC;
+                        RPUSH {j}k 1; EXPIRE {j}k 99; LPOP {j}k; MSET {j}k 1 {j}k 2; PEXPIRE {j}k 9";
+        Client::open(address).await.pipeline(commands).await;
+        for event in ["set", "del", "expire", "del", "set", "set", "expire", "expired"] {
+            assert_eq!(subscriber.reply().await.rsplit(' ').next(), Some(event));
+        }
+        server.stop().await;
+    });
+}
+
+#[test]
+fn replies_that_turn_large_keep_their_order_in_little_memory() {
+    on_one_thread(async |directory| {
+        let (server, address) = start_with(directory.path(), |config| {
+            config.shards = Some(6);
+            config.limits.memory.reply_bytes = 4 << 20;
+        })
+        .await;
+        let mut client = Client::open(address).await;
+        for commands in [
+            "GET k#",
+            "GETEX k# EX 99",
+            "HGET h# a; GET k#",
+            "MGET k# k0",
+            "MULTI; GET k#; HSET o a #; EXEC",
+        ] {
+            let all = Vec::from_iter((0..30).map(|at| commands.replace('#', &at.to_string())));
+            for size in [1, 300_000] {
+                for at in 0..30 {
+                    let value = format!("{at}-").repeat(1 + at % 3 * size / 5);
+                    client
+                        .pipeline(&format!("SET k{at} {value}; HSET h{at} a {value}; HSET o a x"))
+                        .await;
+                }
+                let joined = client.pipeline(&all.join(";")).await;
+                let mut single = Vec::new();
+                for command in all.join(";").split(';') {
+                    single.push(client.pipeline(command).await);
+                }
+                assert!(joined == single.join("; ") && !joined.contains("TRYAGAIN"), "{commands}");
+            }
+        }
+        server.stop().await;
+    });
+}
+
+#[test]
+fn reads_and_deletes_find_nothing_under_an_impossible_name() {
+    on_one_thread(async |directory| {
+        let (server, address) = start_with(directory.path(), |_| {}).await;
+        let script = "SET k 1 -> +OK
+                      SADD s 1 -> :1
+                      GET ? -> $-1
+                      MGET ? k -> *2 $-1 $1 1
+                      HGETALL ? -> *0
+                      TTL ? -> :-2
+                      SUNION ? s -> *1
+                      LPOP ? -> $-1
+                      EVAL return(redis.call('EXISTS',KEYS[1])) 1 ? -> :0
+                      SET ? 1 -> -ERR the key has 5000 bytes
+                      SMOVE s ? 1 -> -ERR
+                      DEL ? k s -> :2
+                      DBSIZE -> :0";
+        Client::open(address).await.expect(&script.replace('?', &"x".repeat(5_000))).await;
+        server.stop().await;
+    });
+}
