@@ -31,7 +31,7 @@ const HELD_BYTES_MAX: usize = 128 << 10;
 /// Each level of a tree may need a run.
 const RUNS_MAX: usize = 12;
 /// See [`fetch_limit`].
-const FETCHED_BYTES_MIN: u32 = 16 << 10;
+const FETCHED_BYTES_MIN: u32 = 40 << 10;
 const FETCHED_BYTES_PER_KEY: u32 = 1 << 10;
 
 /// Some keys as of one moment, and the pages that were fetched for them.

@@ -24,8 +24,9 @@ const LOG_TARGET: &str = "flotilla_server::redis::connection";
 
 const CLOSE_TIME_MAX: Duration = Duration::from_secs(1);
 /// If its input ends within a command, a client is still sending. Its earlier commands wait this
-/// long for the rest, so that they share a commit.
-const GATHER_TIME: Duration = Duration::from_millis(1);
+/// long for each further part, and in all, so that they share a commit.
+const GATHER_PAUSE: Duration = Duration::from_millis(1);
+const GATHER_TIME: Duration = Duration::from_millis(10);
 /// Then even a client that never stops sending gets its pushes.
 const GATHERED_BYTES_MAX: usize = 2 << 20;
 
@@ -136,7 +137,9 @@ async fn serve_commands(
             if !may_continue || !connection.may_add_input(bytes) {
                 break;
             }
-            let until = is_cut.then(|| *gather_until.get_or_insert(Instant::now() + GATHER_TIME));
+            let until = is_cut.then(Instant::now).map(|now| {
+                (now + GATHER_PAUSE).min(*gather_until.get_or_insert(now + GATHER_TIME))
+            });
             if !Box::pin(transport.read_more(&mut input, until)).await {
                 break;
             }

@@ -13,7 +13,7 @@ use flotilla_api::redis::Value;
 use flotilla_commands::{Command, Flags};
 use flotilla_gateway::{QueuePermit, timeout_at};
 use flotilla_protocol::request::{Failure, FailureReason};
-use flotilla_types::{Permit, PoolId, SMALL_BYTES_MAX, Transaction};
+use flotilla_types::{Permit, Pool, PoolId, SMALL_BYTES_MAX, Transaction};
 use std::fmt::Display;
 
 /// The memory of an argument besides its content, which was counted when it arrived.
@@ -83,12 +83,21 @@ impl<'a> CommandMemory<'a> {
     /// Returns false if the earlier commands must run first.
     #[inline]
     pub(crate) fn try_add(&mut self, bytes: usize) -> bool {
+        (bytes <= PIPELINED_BYTES_MAX || bytes <= self.pool().bytes_max() / 8)
+            && self.try_grow(bytes)
+    }
+
+    fn pool(&self) -> &'a Pool {
+        &self.service.settings().pools[PoolId::Pipelines]
+    }
+
+    #[inline]
+    fn try_grow(&mut self, bytes: usize) -> bool {
         let total = self.bytes + bytes;
         if total > self.pipeline.as_ref().map_or(SMALL_BYTES_MAX, Permit::bytes) {
-            let pool = &self.service.settings().pools[PoolId::Pipelines];
-            let limit = PIPELINED_BYTES_MAX.max(pool.bytes_max() / 8);
+            let pool = self.pool();
             // One pipeline leaves half of the pool to others.
-            if bytes > limit || total > 4 * limit {
+            if total > (pool.bytes_max() / 2).max(4 * PIPELINED_BYTES_MAX) {
                 return false;
             }
             let permit = self.pipeline.get_or_insert_with(|| pool.charge(0));
@@ -102,7 +111,7 @@ impl<'a> CommandMemory<'a> {
 
     /// Counts input whose commands stay while its buffer takes the next bytes.
     pub(crate) fn try_keep_input(&mut self, bytes: usize) -> bool {
-        (0..INPUT_COPIES).all(|_| self.try_add(bytes))
+        self.try_grow(INPUT_COPIES * bytes)
     }
 
     /// Waits until there is memory for a command.

@@ -20,6 +20,8 @@ use flotilla_types::{Change, Feature, IdMap, Operation, Outcome, Transaction, Tr
 const EDITS_MAX: usize = 32;
 /// Reads of more keys are divided if those keep changing. Together, they would need locks.
 const LOCKED_READS_MAX: usize = 256;
+/// A call without units keeps only short replies for a failover, so few reads may join it.
+const UNKEPT_READS_MAX: usize = 64;
 
 pub(super) struct Batch<'a> {
     pub(super) members: &'a [&'a mut Member],
@@ -33,11 +35,22 @@ pub(super) struct Batch<'a> {
 /// A value for each command.
 type Values = Result<Vec<Value>, BatchError>;
 
+/// Why a batch runs as a call.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum CallReason {
+    /// It cannot be a transaction.
+    Required,
+    LargeValues,
+    BusyKeys {
+        has_lost: bool,
+    },
+}
+
 impl Batch<'_> {
     pub(super) async fn run(&self) -> Values {
         let has_plans = self.commands().all(|queued| matches!(queued.parsed, Parsed::Keys(_)));
         if !has_plans || (self.is_joined() && self.has_many_edits()) {
-            return Box::pin(self.run_as_call(None)).await;
+            return Box::pin(self.run_as_call(CallReason::Required)).await;
         }
         let service = self.session.service;
         let limit_before_call = self.limit_before_call();
@@ -46,19 +59,31 @@ impl Batch<'_> {
         if value_bytes_max.is_some() && !service.node.allows(Feature::Calls) {
             return Err(BatchError::Postponed);
         }
-        let has_lost = match self.try_as_transaction(value_bytes_max).await {
+        // A call that only reads chooses by itself where it runs.
+        if limit_before_call.is_some() && !self.writes() {
+            return Box::pin(self.prefer_call(CallReason::LargeValues)).await;
+        }
+        let reason = match self.try_as_transaction(value_bytes_max).await {
             Ok(Tried::Done(result)) => return Ok(self.values_of(&result)),
             Ok(Tried::Busy { .. }) if !self.writes() => return Err(BatchError::Postponed),
-            Ok(Tried::Busy { has_lost }) => has_lost,
-            Err(failure) if is_too_large(&failure) && limit_before_call.is_some() => false,
+            Ok(Tried::Busy { has_lost }) => CallReason::BusyKeys { has_lost },
+            Err(failure) if is_too_large(&failure) && limit_before_call.is_some() => {
+                CallReason::LargeValues
+            }
             Err(failure) if is_too_large(&failure) && space.is_some() => {
                 return Err(BatchError::Postponed);
             }
             Err(failure) => return Err(failure.into()),
         };
-        match Box::pin(self.run_as_call(Some(has_lost))).await {
+        Box::pin(self.prefer_call(reason)).await
+    }
+
+    /// Falls back to a transaction, which has other limits.
+    async fn prefer_call(&self, reason: CallReason) -> Values {
+        let service = self.session.service;
+        match self.run_as_call(reason).await {
             Err(error) if !error.is_refusal_of_call() => Err(error),
-            Err(_) if self.space.is_some() => Err(BatchError::Postponed),
+            Err(_) if !self.is_whole_step() => Err(BatchError::Postponed),
             Err(_) => {
                 let result = Box::pin(service.run_alone(self.transaction().then)).await?;
                 Ok(self.values_of(&result))
@@ -79,6 +104,11 @@ impl Batch<'_> {
         let mut operations = Vec::with_capacity(self.members.len());
         self.commands().for_each(|queued| operations.extend_from_slice(queued.parsed.operations()));
         Transaction::of(operations)
+    }
+
+    /// Whether it has the only member of its step, so that no smaller step could help.
+    fn is_whole_step(&self) -> bool {
+        self.space.is_none()
     }
 
     fn is_joined(&self) -> bool {
@@ -146,7 +176,7 @@ impl Batch<'_> {
             Err(failure) if privileges.is_try && failure.cause() == Some(Cause::KeysInUse) => {
                 Ok(Tried::Busy { has_lost: true })
             }
-            Err(failure) if failure.lacks_space() && self.space.is_none() && !self.writes() => {
+            Err(failure) if failure.lacks_space() && self.is_whole_step() && !self.writes() => {
                 Box::pin(service.run_alone(self.transaction().then)).await.map(Tried::Done)
             }
             result => result.map(Tried::Done),
@@ -166,15 +196,14 @@ impl Batch<'_> {
         values
     }
 
-    /// `has_lost` is set if the commands can run as a transaction too.
-    async fn run_as_call(&self, has_lost: Option<bool>) -> Values {
+    async fn run_as_call(&self, reason: CallReason) -> Values {
         let copy =
             |queued: &Queued| Invocation { command: queued.command, words: queued.words.clone() };
         let mut call = CallRequest {
             commands: self.commands().map(copy).collect(),
             ..self.empty_call.clone()
         };
-        call.hints.has_lost = has_lost == Some(true);
+        call.hints.has_lost = reason == CallReason::BusyKeys { has_lost: true };
         let has_transaction = self.members.iter().any(|member| member.is_transaction());
         if self.writes() && self.session.service.node.allows(Feature::JoinedCalls) {
             call.units = self.units();
@@ -182,7 +211,8 @@ impl Batch<'_> {
             // Without units, changes are lost to watches. Only the promised order is worth that.
             let needs_executor =
                 self.commands().any(|queued| queued.parsed == Parsed::NeedsExecutor);
-            if has_transaction || !needs_executor {
+            let reads = self.members.iter().filter(|member| !member.writes).count();
+            if has_transaction || !needs_executor || reads > UNKEPT_READS_MAX {
                 return Err(BatchError::Postponed);
             }
         }
@@ -190,7 +220,9 @@ impl Batch<'_> {
         match calls::run(&mut call, origin, self.space, self.session).await {
             // A `MULTI` cannot be divided. As one unit, it needs the least.
             Err(BatchError::Refused(_))
-                if !self.is_joined() && has_lost.is_none() && !call.units.is_empty() =>
+                if !self.is_joined()
+                    && reason == CallReason::Required
+                    && !call.units.is_empty() =>
             {
                 call.units.clear();
                 calls::run(&mut call, origin, self.space, self.session).await
@@ -231,10 +263,12 @@ pub(super) fn answer(
         Err(error) => error,
     };
     let may_succeed = !is_alone && (error.may_succeed_alone(members.len()) || error.lacks_space());
+    // Other shards may have space.
+    let is_full = error.is_disk_full()
+        && members.iter().all(|member| member.shard.is_some() && member.shard == members[0].shard);
     for member in members {
         let mut writes = member.last.parsed.operations().iter().filter_map(Operation::mutation);
-        if !may_succeed || (error.is_disk_full() && writes.any(|one| one.change != Change::Delete))
-        {
+        if !may_succeed || (is_full && writes.any(|one| one.change != Change::Delete)) {
             member.set_reply(error.clone().reply(service));
         }
     }

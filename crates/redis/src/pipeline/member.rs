@@ -24,7 +24,7 @@ pub(super) struct Member {
     pub(super) writes: bool,
     /// Whether it follows a command without keys, such as `PING`.
     pub(super) follows_reply: bool,
-    /// With its memory. It waits here for those to earlier commands.
+    /// The reply and its size, held until the earlier commands have theirs.
     pub(super) reply: Option<(Value, usize)>,
 }
 
@@ -86,8 +86,8 @@ impl Member {
         }
     }
 
-    /// Whether it has only one form alone. Others begin as a transaction, and may become a call.
-    pub(super) fn has_one_form(&self) -> bool {
+    /// Whether it needs no batch when it is alone. Others begin as a transaction, and may become a call.
+    pub(super) fn can_run_directly(&self) -> bool {
         match self.last.parsed {
             Parsed::Keys(_) => self.shard.is_some() && !self.last.command.has(Flags::READS_PART),
             _ => self.queued.is_none(),
@@ -163,7 +163,11 @@ impl Session<'_> {
     fn may_join_whole(&self, multi: &Multi) -> bool {
         let parsed = || multi.queued().iter().map(|queued| &queued.parsed);
         let data_bytes = || parsed().flat_map(Parsed::operations).map(Operation::data_bytes).sum();
+        // `MSETNX` joins as a call, which has lower limits than its transaction.
+        let has_set_if_absent = parsed().any(|parsed| matches!(parsed, Parsed::SetIfAbsent(_)));
+        let needs_executor = parsed().any(|parsed| *parsed == Parsed::NeedsExecutor);
         !multi.watches_keys()
+            && (needs_executor || !has_set_if_absent)
             && multi.bytes().max(data_bytes()) <= BYTES_MAX
             && parsed().all(|parsed| self.may_join(parsed))
     }

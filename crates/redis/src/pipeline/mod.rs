@@ -26,7 +26,7 @@ use bytes::Bytes;
 use flotilla_api::redis::Value;
 use flotilla_commands::{Invocation, Parsed, Plan, reply_bytes};
 use flotilla_protocol::keyspace::SlotMap;
-use flotilla_types::{Operation, Permit, SMALL_BYTES_MAX, Transaction};
+use flotilla_types::{Feature, Operation, Permit, SMALL_BYTES_MAX, Transaction};
 use gets::Gets;
 use member::Member;
 use std::pin::pin;
@@ -44,7 +44,7 @@ const KEPT_COMMANDS_MAX: usize = 16;
 
 pub(crate) struct Pipeline<'a> {
     service: &'a Service,
-    /// The first one is open.
+    /// The first member has not run yet.
     members: Vec<Member>,
     bytes: usize,
     operations: usize,
@@ -140,7 +140,7 @@ impl<'a> Pipeline<'a> {
         (self.bytes, self.operations) = (0, 0);
         match &self.members[..] {
             [] => Ok(()),
-            [only] if only.has_one_form() => {
+            [only] if only.can_run_directly() => {
                 let only = self.members.pop().expect("it was just matched").last;
                 let command = only.command;
                 session.tools.begin(&only.words);
@@ -179,7 +179,9 @@ impl<'a> Pipeline<'a> {
         let mut start = 0;
         for end in order::section_ends(&self.members) {
             let keeps_order = order::keeps_order(&self.members[start..end]);
-            let mut stride = Stride::ALL;
+            // Before sessions, a call cannot be given a space.
+            let mut stride =
+                if service.node.allows(Feature::Sessions) { Stride::ALL } else { Stride::FEW };
             let mut held = None;
             while start < end {
                 let rest = &mut self.members[start..end];

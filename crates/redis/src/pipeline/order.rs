@@ -69,7 +69,8 @@ fn waits_of(section: &[Member]) -> usize {
 }
 
 /// Whether a section keeps its order across keys. Applications store a job and then push its id,
-/// without `MULTI`. Only reads, plain commands, and repetitions of one command may be divided.
+/// without `MULTI`. Only single reads, plain commands, and repetitions of one command may be
+/// divided.
 pub(super) fn keeps_order(section: &[Member]) -> bool {
     let is_plain = |member: &Member| matches!(member.last.parsed, Parsed::Keys(_));
     let is_repetition = |member: &Member| member.last.command == section[0].last.command;
@@ -78,7 +79,7 @@ pub(super) fn keeps_order(section: &[Member]) -> bool {
             && open(section).skip(1).all(|member| !member.follows_reply)
             && (open(section).all(is_plain) || open(section).all(is_repetition))
     };
-    open(section).any(|member| member.writes) && !is_divisible()
+    open(section).any(|member| member.writes || member.queued.is_some()) && !is_divisible()
 }
 
 /// The lane of each member of a step.

@@ -8,6 +8,7 @@ use super::stride::Progress;
 use crate::Session;
 use flotilla_api::redis::Value;
 use flotilla_commands::{CallRequest, unshare};
+use flotilla_types::{Permit, SMALL_BYTES_MAX};
 use futures_util::future::{join, join_all};
 
 pub(super) struct Step<'a> {
@@ -68,9 +69,31 @@ impl Step<'_> {
             batches[at].1.push(member);
         }
         let space = self.space.checked_div(batches.len());
-        let batches =
-            join_all(batches.iter_mut().map(|(_, members)| self.run_batch(members, space)));
-        join(batches, gets.run(of_gets, self.space.min(service.reply_share()), self.session)).await;
+        let is_only = batches.len() + usize::from(!of_gets.is_empty()) == 1;
+        let batches = join_all(batches.iter_mut().map(async |(_, members)| {
+            self.run_batch(members, space).await;
+            if is_only { None } else { self.set_aside(members) }
+        }));
+        let gets = async {
+            let open = of_gets.iter_mut().map(|member| &mut **member).collect();
+            gets.run(open, self.space.min(service.reply_share()), self.session).await;
+            if is_only { None } else { self.set_aside(&mut of_gets) }
+        };
+        join(batches, gets).await;
+    }
+
+    /// Counts large replies as unread while other lanes run. Those may wait for the pool that has
+    /// counted the values so far.
+    fn set_aside(&self, members: &mut [&mut Member]) -> Option<Permit> {
+        let bytes = members.iter().map(|member| member.reply_bytes()).sum();
+        if bytes <= SMALL_BYTES_MAX {
+            return None;
+        }
+        members
+            .iter_mut()
+            .flat_map(|member| &mut member.reply)
+            .for_each(|(reply, _)| unshare(reply));
+        Some(self.session.service.settings().unread.buffers.charge(bytes))
     }
 
     async fn run_batch(&self, members: &mut [&mut Member], space: Option<usize>) {

@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 use std::net::SocketAddr;
 use std::path::Path;
 
-async fn start_with_mib(directory: &Path, mib: usize) -> (Server, SocketAddr) {
+pub(super) async fn start_with_mib(directory: &Path, mib: usize) -> (Server, SocketAddr) {
     start_with(directory, |config| config.limits.memory = MemoryBudget::of(mib << 20)).await
 }
 

@@ -116,6 +116,54 @@ fn joined_transactions_keep_their_events() {
 }
 
 #[test]
+fn deadline_that_a_joined_command_has_removed_causes_no_event() {
+    on_one_thread(async |directory| {
+        let (server, address) = start_with(directory.path(), |_| {}).await;
+        let mut subscriber = Client::open(address).await;
+        subscriber.ask("SUBSCRIBE __keyspace@0__:{t}").await;
+        let mut client = Client::open(address).await;
+        let mut kept = 0;
+        // The commands after `PERSIST` take time between the start of the call and its commit.
+        let slow = "SETRANGE {t}a 1000 x; LCS {t}a {t}a LEN";
+        for millis in (0..12).map(|power| 1 << power) {
+            let at = std::time::UNIX_EPOCH.elapsed().expect("a time").as_millis() + millis;
+            let commands = format!("HSET {{t}} a 1; PEXPIREAT {{t}} {at}; PERSIST {{t}}; {slow}");
+            client.pipeline(&commands).await;
+            let is_kept = client.ask("DEL {t}").await == ":1";
+            client.pipeline("SET {t} end; DEL {t}").await;
+            let mut events = String::new();
+            while !events.ends_with("set del ") {
+                events += subscriber.reply().await.rsplit(' ').next().expect("a word");
+                events += " ";
+            }
+            assert!(!is_kept || events == "expire persist del set del ", "{events}");
+            kept += usize::from(is_kept);
+        }
+        assert!(kept > 0);
+        server.stop().await;
+    });
+}
+
+#[test]
+fn lanes_of_many_clients_do_not_wait_for_each_others_memory() {
+    on_one_thread(async |directory| {
+        let (server, address) = super::many_keys::start_with_mib(directory.path(), 153).await;
+        let mut clients = Vec::new();
+        for at in 0..24 {
+            let mut client = Client::open(address).await;
+            client.ask(&format!("SETRANGE k{at} 100000 x")).await;
+            clients.push(client);
+        }
+        let reads = Vec::from_iter((0..12).map(|at| format!("GET k{at}; TTL k{at}"))).join(";");
+        let pipelines = clients.iter_mut().map(|client| client.pipeline(&reads));
+        for replies in futures_util::future::join_all(pipelines).await {
+            assert_eq!(replies.matches("$100001").count(), 12);
+        }
+        server.stop().await;
+    });
+}
+
+#[test]
 fn replies_that_turn_large_keep_their_order_in_little_memory() {
     on_one_thread(async |directory| {
         let (server, address) = start_with(directory.path(), |config| {

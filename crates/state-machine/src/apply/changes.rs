@@ -61,7 +61,7 @@ impl Recorder {
     pub(super) fn note_write(&mut self, write: &Write, position: Position) {
         let space = write.key.space();
         let key = write.key.as_bytes();
-        let expired = write.before.filter(|head| head.is_expired(write.clock));
+        let expired = write.before.filter(|_| write.has_expired);
         let has_lost_fields = expired.is_some_and(|head| head.end() != head.deadline);
         let removal = |position, kind, version| RecordedChange {
             position,

@@ -67,7 +67,7 @@ impl<S: StateStore> EntryApplier<'_, S> {
             before: Some(old.head),
             after: None,
             version: Version(self.loaded.state.version.0 + 1),
-            clock: self.loaded.state.clock,
+            has_expired: old.head.is_expired(self.loaded.state.clock),
             kind: ChangeKind::Evict,
             garbage: old.pages(),
         })

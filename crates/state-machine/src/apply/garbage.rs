@@ -45,7 +45,7 @@ impl<S: StateStore> EntryApplier<'_, S> {
             before,
             after: Some(Stored { head, value }),
             version,
-            clock: self.loaded.state.clock,
+            has_expired: false,
             kind: ChangeKind::Update,
             garbage: None,
         })

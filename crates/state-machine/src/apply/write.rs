@@ -15,15 +15,16 @@ use flotilla_types::{
     Change, Key, KeyHead, KeyUpdate, Mutation, MutationResult, Pages, Purpose, Stored, Timestamp,
     Version, evaluate, planted_bug,
 };
+use std::ops::Range;
 
-/// The effect of a mutation. Version and clock are those of its evaluation: a transaction writes
-/// later.
+/// The effect of a mutation, as of its evaluation: a transaction writes later.
 pub(crate) struct Write {
     pub(crate) key: Key,
     pub(crate) before: Option<KeyHead>,
     pub(crate) after: Option<Stored>,
     pub(crate) version: Version,
-    pub(crate) clock: Timestamp,
+    /// Whether watches see the end of `before` first.
+    pub(crate) has_expired: bool,
     /// What watches see, unless the key is new or has expired.
     pub(crate) kind: ChangeKind,
     /// The pages that lose their head.
@@ -36,6 +37,12 @@ pub(crate) fn kind_of(mutation: &Mutation, after: Option<&Stored>) -> ChangeKind
         Some(_) if mutation.keeps_value() => ChangeKind::Deadline,
         Some(_) => ChangeKind::Update,
     }
+}
+
+/// `own` has the versions of the earlier writes of a transaction. A call has replaced such a row in
+/// time, even if its commit comes after the deadline.
+pub(crate) fn has_expired(old: Option<&Stored>, own: Range<Version>, clock: Timestamp) -> bool {
+    old.is_some_and(|old| old.head.is_expired(clock) && !own.contains(&old.head.version))
 }
 
 /// The bytes that the key adds to the counters.
@@ -57,13 +64,15 @@ impl<S: StateStore> EntryApplier<'_, S> {
         &mut self,
         mutation: Mutation,
     ) -> Result<MutationResult, EntryError> {
-        self.apply_as(mutation, Version(self.loaded.state.version.0 + 1))
+        let version = Version(self.loaded.state.version.0 + 1);
+        self.apply_as(mutation, version, version)
     }
 
-    /// `version` is the one that the key gets.
+    /// `version` is the one that the key gets, and `first` that of its transaction's first write.
     pub(crate) fn apply_as(
         &mut self,
         mutation: Mutation,
+        first: Version,
         version: Version,
     ) -> Result<MutationResult, EntryError> {
         let is_replaced = matches!(mutation.change, Change::Put { .. } | Change::Delete)
@@ -92,8 +101,9 @@ impl<S: StateStore> EntryApplier<'_, S> {
         if let KeyUpdate::Set(after) = update {
             let garbage = self.garbage_of(&mutation, old.as_ref(), after.as_ref());
             let kind = kind_of(&mutation, after.as_ref());
+            let has_expired = has_expired(old.as_ref(), first..version, clock);
             let key = mutation.key;
-            self.write(Write { key, before, after, version, clock, kind, garbage })?;
+            self.write(Write { key, before, after, version, has_expired, kind, garbage })?;
         }
         Ok(result)
     }

@@ -6,7 +6,9 @@
 use crate::apply::EntryError;
 use crate::apply::entry_applier::EntryApplier;
 use flotilla_storage::store::StateStore;
-use flotilla_types::{Edit, Operation, OperationResult, Purpose, Transaction, TransactionResult};
+use flotilla_types::{
+    Edit, Operation, OperationResult, Purpose, Transaction, TransactionResult, Version,
+};
 
 pub(crate) fn needs_draft(transaction: &Transaction) -> bool {
     let is_direct = |operation: &Operation| match operation {
@@ -28,6 +30,7 @@ impl<S: StateStore> EntryApplier<'_, S> {
         transaction: Transaction,
     ) -> Result<TransactionResult, EntryError> {
         let mut version = self.loaded.state.version;
+        let first = Version(version.0 + 1);
         self.loaded.reserve_versions(transaction.mutations().count());
         let mut results = Vec::with_capacity(transaction.then.len());
         let mut replies = Vec::new();
@@ -35,7 +38,8 @@ impl<S: StateStore> EntryApplier<'_, S> {
             match operation {
                 Operation::Write(mutation) => {
                     version.0 += 1;
-                    results.push(OperationResult::Written(self.apply_as(mutation, version)?));
+                    results
+                        .push(OperationResult::Written(self.apply_as(mutation, first, version)?));
                 }
                 Operation::Keep(kept) => {
                     replies.push(kept);

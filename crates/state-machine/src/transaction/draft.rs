@@ -4,7 +4,7 @@
 use crate::apply::entry_applier::EntryApplier;
 use crate::apply::overlay::Overlay;
 use crate::apply::removals::RemovalIndex;
-use crate::apply::write::{Write, kind_of};
+use crate::apply::write::{Write, has_expired, kind_of};
 use crate::apply::{EntryError, LoadedReplica};
 use borsh::{BorshDeserialize, BorshSerialize};
 use flotilla_protocol::transaction::{Part, ShardReply, Vote};
@@ -229,14 +229,15 @@ impl<S: StateStore> EntryApplier<'_, S> {
         }
         if let KeyUpdate::Set(after) = update {
             draft.overlay.set(key.clone(), after.clone());
+            let first = draft.writes.first().map_or(draft.version, |write| write.version);
             draft.writes.push(Write {
                 key: key.clone(),
                 garbage: self.garbage_of(mutation, current.as_ref(), after.as_ref()),
                 kind: kind_of(mutation, after.as_ref()),
+                has_expired: has_expired(current.as_ref(), first..draft.version, draft.clock),
                 before: current.map(|stored| stored.head),
                 after,
                 version: draft.version,
-                clock: draft.clock,
             });
         }
         Ok(result)

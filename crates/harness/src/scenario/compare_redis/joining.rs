@@ -190,9 +190,11 @@ async fn count_bitmap_bytes(cluster: &Cluster) -> anyhow::Result<String> {
             client.pipeline(&Vec::from_iter(commands.split(';').map(encode))).await?;
             least = least.min(moved_so_far().await? - before);
         }
-        ensure!(least < MOVED_BYTES_MAX, "{commands} has moved {least} bytes");
         counts.push(least);
     }
     client.call(&["DEL", "bitmap"]).await?;
-    Ok(format!("{counts:?} bytes for seven SETBIT, GETBIT, and GETRANGE alone and in a MULTI"))
+    let text =
+        format!("{counts:?} bytes for seven SETBIT, GETBIT, and GETRANGE alone and in a MULTI");
+    ensure!(counts.iter().all(|bytes| *bytes < MOVED_BYTES_MAX), text);
+    Ok(text)
 }

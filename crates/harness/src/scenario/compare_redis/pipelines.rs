@@ -67,6 +67,7 @@ impl Pipelines {
                 !has(words, Flags::BLOCKING) && (!only_reads || has(words, Flags::READ_ONLY))
             });
             if self.source.rng.chance(multis_in_eight, 8) {
+                commands.retain(|words| words[0] != "msetnx");
                 commands.insert(0, vec!["multi".to_owned()]);
                 commands.extend(self.expand("end"));
             }

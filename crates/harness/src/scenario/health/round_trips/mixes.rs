@@ -27,6 +27,7 @@ const MIXES: &[(usize, &str)] = &[
     (1_000, "GETEX long:@ EX 600;"),
     (500, "SET new:@:# 1KB1KB;"),
     (500, "HSET row:@:# a 1KB1KB; EXPIRE row:@:# 600;"),
+    (1, "GETBIT bitmap #; GETRANGE bitmap # 9;"),
     (1, "MULTI; INCR short:@; EXEC; GET short:2;"),
     (1, "GET short:@; MSET short:2 # short:3 #;"),
     (1, "SET short:@ #; LPUSH queue #;"),
@@ -42,6 +43,7 @@ pub(super) async fn count(bench: &Bench<'_>, report: &mut Report) -> anyhow::Res
     let mut connection = Connection::open(bench.site.cluster.redis_addresses()[0]).await?;
     exchange(&mut connection, &pipelines.expand("start-over")).await?;
     bench.client(0).pipeline(&encode(&expand(1_000, data), 0)).await?;
+    bench.client(0).call(&["SETBIT", "bitmap", "800000", "1"]).await?;
     bench.slow_down()?;
     let pause = QUIET_COMMITS * bench.commit();
     for (count, commands) in MIXES {
