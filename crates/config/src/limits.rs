@@ -21,6 +21,8 @@ pub struct Limits {
     pub http_connections_max: usize,
     /// At this size, old entries are compacted.
     pub log_bytes_max: ByteSize,
+    /// Without `--log-bytes-max`, the log may use spare space for members that are away.
+    pub may_log_grow: bool,
     /// 0 turns scrubs off.
     pub scrub_bytes_per_second: ByteSize,
 }
@@ -40,6 +42,7 @@ impl Limits {
             requests_max: in_range("--requests-max", requests, 1, COUNT_MAX)?,
             http_connections_max: in_range("--http-connections-max", connections, 1, COUNT_MAX)?,
             log_bytes_max: settings.log_bytes_max.unwrap_or(ByteSize(512 * MIB)),
+            may_log_grow: settings.log_bytes_max.is_none(),
             scrub_bytes_per_second: settings.scrub_bytes_per_second.unwrap_or(ByteSize(8 * MIB)),
         })
     }

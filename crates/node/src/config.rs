@@ -14,6 +14,8 @@ pub struct NodeConfig {
     pub memory: MemoryBudget,
     /// The entries that the log on disk keeps for members that lack them, while it has room.
     pub kept_log_bytes_max: u64,
+    /// Whether the log keeps more in space that nothing else needs.
+    pub may_log_grow: bool,
     /// The longest time between two checkpoints if there is something to write.
     pub persist_interval: Duration,
     /// From this load on, leaders defer entries for the followers that a quorum does not need.
@@ -68,6 +70,7 @@ impl Default for NodeConfig {
         NodeConfig {
             memory: MemoryBudget::default(),
             kept_log_bytes_max: 128 << 20,
+            may_log_grow: false,
             persist_interval: Duration::from_secs(600),
             busy_writes_per_tick: 3,
             busy_writes_per_batch: 4,

@@ -311,6 +311,8 @@ pub enum DegradedReason {
     DamagedStore,
     /// So many tables wait for that merge that it takes no writes.
     StuckStore,
+    /// Its checkpoints wait for merges. Needs `Feature::MergeBacklogs`.
+    MergeBacklog,
 }
 
 impl DegradedReason {
@@ -324,6 +326,7 @@ impl DegradedReason {
             DegradedReason::WrongClock => "wrong-clock",
             DegradedReason::DamagedStore => "damaged-store",
             DegradedReason::StuckStore => "stuck-store",
+            DegradedReason::MergeBacklog => "compaction-backlog",
         }
     }
 
@@ -337,6 +340,7 @@ impl DegradedReason {
             DegradedReason::WrongClock => "has a wrong clock",
             DegradedReason::DamagedStore => "has a damaged store",
             DegradedReason::StuckStore => "has a damaged store that takes no writes",
+            DegradedReason::MergeBacklog => "holds writes back until it has merged its tables",
         }
     }
 }

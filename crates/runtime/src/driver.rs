@@ -93,12 +93,12 @@ pub(super) struct DriverStats {
 
 /// The progress of compactions at the last check.
 #[derive(Default)]
-struct CompactionProgress(Duration);
+struct CompactionProgress(u64);
 
 impl CompactionProgress {
-    /// The apply thread may wait for a compaction that takes many minutes. While that makes
+    /// The apply thread may wait for a long compaction. While that makes
     /// progress, the disk does not hang.
-    fn excuse(&mut self, apply: &Watch, progress: Duration, now: Instant) {
+    fn excuse(&mut self, apply: &Watch, progress: u64, now: Instant) {
         if std::mem::replace(&mut self.0, progress) != progress {
             apply.restart(now);
         }
@@ -226,10 +226,6 @@ impl Driver {
         self.readers.store().stop_compacting();
         self.store.finish();
         let store = self.readers.finish();
-        // The last checkpoints are kept for deletes. The next start applies the log instead.
-        if store.checkpoint_advice().remaining.is_some() {
-            return;
-        }
         if let Err(error) = store.persist() {
             tracing::warn!(
                 target: LOG_TARGET,
@@ -254,6 +250,9 @@ impl Driver {
             match report {
                 Report::Event(event) => {
                     count += 1;
+                    if matches!(event, Event::LogDiskFull) {
+                        self.readers.store().release_reserve();
+                    }
                     node.handle(event, now);
                 }
                 Report::Read { to, reply } => self.deliver(to, reply),
@@ -431,12 +430,16 @@ impl Driver {
             }
         }
         self.runtime.disk_space.set(self.disk_space.found());
+        let merges = self.readers.store().merge_status();
         let disk = self.disk_space.found().map(|space| DiskUse {
             free_bytes: space.free,
             total_bytes: space.total,
-            store_bytes: self.readers.store().disk_bytes(),
+            store_bytes: self.readers.store().disk_bytes() + merges.extra_bytes,
         });
         self.shared.node.lock().note_disk_use(disk);
+        self.runtime.store.disk_bytes.set(self.readers.store().disk_bytes());
+        self.runtime.store.backlog_bytes.set(merges.backlog_bytes);
+        self.runtime.store.garbage_bytes.set(merges.garbage_bytes);
         let advice = self.readers.store().checkpoint_advice();
         if std::mem::replace(&mut self.advice, advice) != advice {
             self.runtime.inbox.push(Event::Store(StoreEvent::Advice(advice)));
@@ -453,7 +456,7 @@ impl Driver {
         let now = self.shared.clock.instant();
         self.compactions.excuse(
             self.store.watch(),
-            self.readers.store().compaction_progress(),
+            self.readers.store().merge_status().read_bytes,
             now,
         );
         for (name, watch) in [("log", self.log.watch()), ("apply", self.store.watch())] {
@@ -532,7 +535,7 @@ mod tests {
         let began = watch.begin(&Clock::default());
         let mut busy_after = |minutes: u64, progress| {
             let now = began + Duration::from_secs(60 * minutes);
-            compactions.excuse(&watch, Duration::from_secs(progress), now);
+            compactions.excuse(&watch, progress, now);
             watch.busy(now).as_secs()
         };
         assert_eq!([busy_after(1, 5), busy_after(20, 9), busy_after(21, 9)], [0, 0, 60]);

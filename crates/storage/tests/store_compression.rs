@@ -50,7 +50,7 @@ fn level_1_never_compresses_and_compactions_at_level_2_convert_its_tables() {
     drop(store);
 
     let store = open(directory.path(), 2);
-    for _ in 0..4 {
+    for _ in 0..8 {
         write(&store, &rows[..1]);
     }
     assert_eq!(read(directory.path()).unwrap(), rows);

@@ -311,6 +311,8 @@ fn deleted_rows_free_their_space() {
         let store = open_small(directory.path());
         fill(&store, 1);
         change(&store, (0..1000).filter(is_deleted), None);
+        // An idle store searches more tables.
+        (0..3).for_each(|_| while store.compact().expect("valid tables") {});
         let remaining = rows(&store.view().expect("a view")).len() as u64;
         assert_eq!(remaining, (0..1000).filter(|key| !is_deleted(key)).count() as u64);
         let bytes = file_bytes(directory.path());

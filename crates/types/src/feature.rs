@@ -88,6 +88,10 @@ pub enum Feature {
     Ages,
     /// A call marks the commands that a pipeline has joined, and an edit has several ranges.
     JoinedCalls,
+    /// A node says when its merges hold writes back.
+    MergeBacklogs,
+    /// The log keeps more entries than an earlier release expects at its start.
+    LongLogs,
 }
 
 impl Feature {
@@ -136,7 +140,9 @@ impl Feature {
             | Feature::LoopDelays
             | Feature::HotKeyQuestions
             | Feature::Ages
-            | Feature::JoinedCalls => 5,
+            | Feature::JoinedCalls
+            | Feature::MergeBacklogs
+            | Feature::LongLogs => 5,
         }
     }
 

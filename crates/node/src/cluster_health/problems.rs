@@ -217,7 +217,9 @@ pub(super) fn node_problems(evidence: &Evidence, can_remove: bool) -> Vec<String
 
 fn advice_for(reason: DegradedReason, evidence: &Evidence) -> &'static str {
     let is_damaged = matches!(reason, DegradedReason::DamagedStore | DegradedReason::StuckStore);
-    if !is_damaged {
+    if reason == DegradedReason::MergeBacklog {
+        "write more slowly, free disk space, or add nodes"
+    } else if !is_damaged {
         "other nodes lead its shards if they can"
     } else if evidence.nodes.len() == 1 {
         "restore a backup into a new cluster"

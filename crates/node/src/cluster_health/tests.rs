@@ -307,6 +307,7 @@ fn node_that_leaves_or_cannot_write_does_not_count() {
         DegradedReason::ShuttingDown,
         DegradedReason::DiskFull,
         DegradedReason::SlowDisk,
+        DegradedReason::MergeBacklog,
         DegradedReason::StuckStore,
     ] {
         let mut evidence = cluster(3, THREE);

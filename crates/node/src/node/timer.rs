@@ -144,6 +144,7 @@ impl Node {
             oldest_apply_job: shards.oldest_apply_job(),
             has_full_disk: shards.has_full_disk(),
             has_damaged_table: shards.has_damaged_table(),
+            has_merge_backlog: shards.has_merge_backlog(cx),
             has_stuck_store: shards.is_store_stuck(cx),
             is_shutting_down: cx.is_shutting_down,
         };

@@ -48,6 +48,7 @@ pub(crate) struct Signs {
     pub(crate) has_full_disk: bool,
     pub(crate) has_damaged_table: bool,
     pub(crate) has_stuck_store: bool,
+    pub(crate) has_merge_backlog: bool,
     pub(crate) is_shutting_down: bool,
 }
 
@@ -199,7 +200,7 @@ impl LeaderEligibility {
 
     /// Whether the only problem is a disk that is slow, but makes progress.
     fn has_busy_disk(&self) -> bool {
-        self.own == Some(DegradedReason::SlowDisk)
+        matches!(self.own, Some(DegradedReason::SlowDisk | DegradedReason::MergeBacklog))
             && !self.has_hanging_read
             && !lasts(self.oldest_log_job, self.hang_ticks())
             && !lasts(self.oldest_apply, 3 * self.hang_ticks())
@@ -218,6 +219,7 @@ impl LeaderEligibility {
             _ if let Some((reason @ DegradedReason::SlowDisk, _)) = self.slow => Some(reason),
             _ if self.wrong_clock.is_some() => Some(DegradedReason::WrongClock),
             Signs { has_damaged_table: true, .. } => Some(DegradedReason::DamagedStore),
+            Signs { has_merge_backlog: true, .. } => Some(DegradedReason::MergeBacklog),
             // Pauses come last, because they may be ignored.
             _ => self.slow.map(|(reason, _)| reason),
         };
@@ -241,8 +243,10 @@ impl LeaderEligibility {
             }
         }
         self.oldest_log_job = aged(self.oldest_log_job, oldest);
+        // Entries that wait for merges say nothing about the disk.
+        let factor = if self.own == Some(DegradedReason::MergeBacklog) { 3 } else { 1 };
         if lasts(self.oldest_log_job, self.stall_ticks)
-            || lasts(self.oldest_apply, self.hang_ticks())
+            || lasts(self.oldest_apply, factor * self.hang_ticks())
             || self.has_hanging_read
         {
             self.slow = Some((DegradedReason::SlowDisk, now + DEGRADED_TIME));
@@ -308,6 +312,19 @@ mod tests {
         assert!(eligibility.slow.is_some());
         run(&mut eligibility, 2 * stall + 10_000, 2 * stall + 10_100, None);
         assert_eq!(eligibility.slow, None);
+    }
+
+    #[test]
+    fn merges_that_hold_writes_back_are_named_unless_the_disk_hangs() {
+        let mut eligibility = LeaderEligibility::new(at(0));
+        let signs =
+            Signs { has_merge_backlog: true, oldest_apply_job: Some(1), ..Signs::default() };
+        let mut reasons = Vec::from_iter((1..12 * u64::from(STALL_TICKS)).map(|tick| {
+            eligibility.watch(signs, None, at(20 * tick));
+            eligibility.own()
+        }));
+        reasons.dedup();
+        assert_eq!(reasons, [DegradedReason::MergeBacklog, DegradedReason::SlowDisk].map(Some));
     }
 
     #[test]

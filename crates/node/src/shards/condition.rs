@@ -58,6 +58,11 @@ impl Shards {
         self.disk.has_damaged_table() && self.checkpoints.is_overdue(cx.now.instant)
     }
 
+    pub(crate) fn has_merge_backlog(&self, cx: &Context) -> bool {
+        self.checkpoints.waits_for_merges()
+            && cx.control.allows(flotilla_types::Feature::MergeBacklogs)
+    }
+
     /// Whether a damaged replica, or the rows of one, waits for its replacement.
     pub(crate) fn has_damage(&self, cx: &Context) -> bool {
         self.repairs.has_damage(&self.replicas, cx)

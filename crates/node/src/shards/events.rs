@@ -26,12 +26,12 @@ impl Shards {
                 for applied in groups {
                     self.handle_applied(applied, cx, turn);
                 }
-                self.checkpoints.begin_if_full(&self.replicas, &self.disk, cx, turn);
+                self.checkpoints.begin_if_full(&self.disk, cx, turn);
                 self.use_room(cx, turn);
             }
             StoreEvent::Persisted(indexes) => {
                 self.handle_persisted(&indexes, cx);
-                self.checkpoints.begin_if_full(&self.replicas, &self.disk, cx, turn);
+                self.checkpoints.begin_if_full(&self.disk, cx, turn);
                 self.use_room(cx, turn);
             }
             StoreEvent::SnapshotChunk { transfer, chunk } => self.transfers.handle_read(
@@ -305,7 +305,7 @@ impl Shards {
         self.checkpoints.finish();
         self.first_growth.note_checkpoint(indexes);
         let kept_bytes_max = self.disk.kept_bytes_max(cx);
-        purge::purge_entries(
+        let kept_bytes = purge::purge_entries(
             indexes,
             kept_bytes_max,
             &mut self.replicas,
@@ -313,6 +313,7 @@ impl Shards {
             &self.transfers,
             cx,
         );
+        self.checkpoints.note_kept(kept_bytes);
         self.usage.count(&self.replicas, cx);
     }
 }

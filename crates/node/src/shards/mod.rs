@@ -194,7 +194,7 @@ impl Shards {
         if std::mem::take(&mut self.is_sweep_due) {
             turn.effects.store.push(StoreJob::Sweep);
         }
-        self.checkpoints.begin_if_due(&self.replicas, &self.disk, cx, turn);
+        self.checkpoints.begin_if_due(&self.disk, cx, turn);
     }
 
     /// Moves the groups towards their desired state. `confirmed` is when the control group's leader

@@ -123,7 +123,7 @@ pub struct NodeStatus {
     /// Null if it is not down.
     pub down_for_ms: Option<u64>,
     /// Why it should not lead: slow-disk, stands-still, disk-full, shutting-down, wrong-clock,
-    /// damaged-store or stuck-store; null if it may.
+    /// damaged-store, stuck-store or compaction-backlog; null if it may.
     #[serde(rename = "unfit")]
     pub degraded: Option<Cow<'static, str>>,
     /// Replicas on it, without the control group's.

@@ -440,6 +440,16 @@ fn write_store(exposition: &mut Exposition, node: &NodeStats, store: &StoreNumbe
             ),
         },
         Sample::gauge(
+            "flotilla_store_compaction_backlog_bytes",
+            "Rows that wait for a merge, before compression.",
+            store.backlog_bytes.get(),
+        ),
+        Sample::gauge(
+            "flotilla_store_garbage_bytes",
+            "Estimated space of replaced and deleted rows, which merges will free.",
+            store.garbage_bytes.get(),
+        ),
+        Sample::gauge(
             "flotilla_store_disk_bytes",
             "Approximate size of the store on disk.",
             store.disk_bytes.get(),

@@ -5,7 +5,7 @@
 use super::Worker;
 use crate::mailbox::{Mailbox, Report};
 use flotilla_host::data_dir::DataDir;
-use flotilla_storage::disk::{KnownFiles, LostFile};
+use flotilla_storage::disk::LostFile;
 use flotilla_storage::store::StateStore;
 use std::convert::Infallible;
 use std::fs;
@@ -23,7 +23,6 @@ struct Files<S> {
     /// The content of the key file at the start, if the node has one.
     node_key: Option<Vec<u8>>,
     store: S,
-    store_files: KnownFiles,
 }
 
 impl FilesThread {
@@ -32,11 +31,10 @@ impl FilesThread {
         store: impl StateStore,
         mailbox: Arc<Mailbox>,
     ) -> FilesThread {
-        let mut files = Files {
+        let files = Files {
             data_dir: data_dir.to_owned(),
             node_key: fs::read(DataDir::key_file(data_dir)).ok(),
             store,
-            store_files: KnownFiles::default(),
         };
         let mut checked = files.check();
         Worker::spawn("files", mailbox, (), move |jobs, _, mailbox, _| {
@@ -51,7 +49,7 @@ impl FilesThread {
 }
 
 impl<S: StateStore> Files<S> {
-    fn check(&mut self) -> Result<(), LostFile> {
+    fn check(&self) -> Result<(), LostFile> {
         LostFile::detect(&self.data_dir, self.data_dir.metadata())?;
         // An upgrade rewrites the marker.
         check_content(DataDir::marker(&self.data_dir), |text| {
@@ -60,7 +58,7 @@ impl<S: StateStore> Files<S> {
         if let Some(key) = &self.node_key {
             check_content(DataDir::key_file(&self.data_dir), |found| found == key)?;
         }
-        self.store.check_files(&mut self.store_files)
+        self.store.check_files()
     }
 }
 

@@ -15,8 +15,6 @@ use flotilla_node::store_worker::StoreWorker;
 use flotilla_node::turn::effect::StoreJob;
 use flotilla_node::turn::event::StoreEvent;
 use flotilla_storage::store::StateStore;
-use flotilla_types::Instant;
-use std::cell::Cell;
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
@@ -25,8 +23,6 @@ use std::time::Duration;
 const MERGED_RUNS_MAX: usize = 256;
 /// A job that takes longer counts as a stall of the storage engine.
 const STALL_TIME: Duration = Duration::from_millis(100);
-/// For the metric of the store's size.
-const PUBLISH_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
 pub(crate) struct StoreNumbers {
@@ -37,6 +33,8 @@ pub(crate) struct StoreNumbers {
     pub(crate) compacted_bytes: Counter,
     pub(crate) compaction_pause_nanos: Counter,
     pub(crate) disk_bytes: Counter,
+    pub(crate) backlog_bytes: Counter,
+    pub(crate) garbage_bytes: Counter,
 }
 
 pub(crate) type StoreThread = Worker<StoreJob, StoreNumbers>;
@@ -72,7 +70,6 @@ impl StoreThread {
                     worker: &worker,
                     jobs: VecDeque::new(),
                     effort_bytes_max,
-                    published: Instant::ZERO,
                     background: &background,
                     watch,
                     clock,
@@ -104,14 +101,8 @@ fn shortcut<S: StateStore>(
     numbers: Arc<StoreNumbers>,
     clock: Clock,
 ) -> impl Fn(StoreJob) -> Option<StoreJob> {
-    let passed_on = Cell::new(Instant::ZERO);
     move |job| {
         let began = clock.instant();
-        // The thread must still publish the size of the store, which may wait for a lock.
-        if began.saturating_since(passed_on.get()) >= PUBLISH_INTERVAL {
-            passed_on.set(began);
-            return Some(job);
-        }
         let Some((worker, background)) = worker.upgrade().zip(background.upgrade()) else {
             return Some(job);
         };
@@ -148,8 +139,6 @@ struct ApplyThread<'a, S: StateStore> {
     /// An apply job ends after this much work. That limits the memory of its rows and changes, and
     /// its duration shows whether the disk hangs.
     effort_bytes_max: u64,
-    /// When the size of the store was last published.
-    published: Instant,
     background: &'a Background<S>,
     watch: &'a Watch,
     clock: Clock,
@@ -200,10 +189,6 @@ impl<S: StateStore> ApplyThread<'_, S> {
         let effort_bytes = event.as_ref().map_or(0, |event| self.numbers.note_job(event, took));
         if took > STALL_TIME {
             self.numbers.stalls.add(1);
-        }
-        if ended.saturating_since(self.published) >= PUBLISH_INTERVAL {
-            self.published = ended;
-            self.numbers.disk_bytes.set(lock(self.worker).store().disk_bytes());
         }
         for event in event.into_iter().chain(lock(self.worker).take_damage()) {
             self.background.post(event, self.mailbox);

@@ -162,7 +162,7 @@ impl Conversion {
         if let Some(error) = failure {
             return Err(error.into());
         }
-        // This only moves the tables to the last level. Later, a compaction would rewrite all of
+        // This moves a large store to the last level. Later, a compaction would rewrite all of
         // them.
         store.compact()?;
         Ok(())

@@ -483,6 +483,7 @@ fn node_config(config: &ServerConfig, log_at_start: LogAtStart) -> NodeConfig {
         replace_after: config.replace_after,
         // A start with a damaged store reads all entries into memory.
         kept_log_bytes_max: (limits.log_bytes_max.0 / 4).min(limits.memory.total_bytes as u64),
+        may_log_grow: limits.may_log_grow,
         memory: limits.memory,
         scrub_bytes_per_second: limits.scrub_bytes_per_second.0,
         log_at_start: Some(log_at_start),

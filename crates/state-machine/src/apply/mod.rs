@@ -38,8 +38,8 @@ pub use job::{GroupApplied, GroupApply, StopReason};
 pub(crate) use loaded_replica::{LoadedReplica, Tables};
 
 use crate::format::rows::RowWriter;
-use crate::format::snapshot::Incoming;
 use crate::format::state::ReplicaState;
+use crate::maintenance::generation::Installation;
 use crate::maintenance::load::{Found, read_states};
 use crate::maintenance::scrub::SharedScrub;
 use bytes::Bytes;
@@ -83,7 +83,7 @@ pub struct Applier<S: StateStore> {
     /// Generations whose rows will be deleted. Includes those being installed: a crash ends the
     /// installation.
     pub(super) dead: IdSet<(ReplicaKey, u32)>,
-    pub(super) installing: IdMap<(ReplicaKey, u32), Incoming>,
+    pub(super) installing: IdMap<(ReplicaKey, u32), Installation>,
     /// The next row to delete in the first dead generation.
     pub(super) sweep_from: Option<((ReplicaKey, u32), Bytes)>,
     /// Dead generations with an unreadable row.

@@ -11,7 +11,7 @@ use crate::format::snapshot::{ChunkError, Incoming};
 use crate::format::state::ReplicaState;
 use bytes::Bytes;
 use flotilla_storage::store::layout::{self, RowPrefix};
-use flotilla_storage::store::{StateStore, StoreError, StoreView, WriteBatch};
+use flotilla_storage::store::{Load, StateStore, StoreError, StoreView, WriteBatch};
 use flotilla_types::{ReplicaKey, planted_bug};
 use std::ops::ControlFlow;
 
@@ -19,6 +19,16 @@ use std::ops::ControlFlow;
 const CLEAR_ROWS: usize = 1000;
 /// Reading more at once would delay the writes of all shards.
 pub const SWEEP_BYTES: usize = 1 << 20;
+/// The rest of a larger snapshot is written as tables.
+const BATCHED_BYTES_MAX: usize = 1 << 20;
+
+/// A snapshot that is being installed.
+#[derive(Debug)]
+pub(crate) struct Installation {
+    incoming: Incoming,
+    batched_bytes: usize,
+    load: Option<Load>,
+}
 
 /// Why a snapshot was not installed.
 #[derive(Debug, thiserror::Error)]
@@ -161,8 +171,9 @@ impl<S: StateStore> Applier<S> {
         self.write(writer.batch)?;
         self.replicas.get_mut(&replica).expect("just found").state = state;
         self.dead.insert((replica, generation));
+        let incoming = Incoming::new(layout::data_prefix(replica, generation));
         self.installing
-            .insert((replica, generation), Incoming::new(layout::data_prefix(replica, generation)));
+            .insert((replica, generation), Installation { incoming, batched_bytes: 0, load: None });
         Ok(())
     }
 
@@ -175,19 +186,40 @@ impl<S: StateStore> Applier<S> {
         chunk: Bytes,
     ) -> Result<(), InstallError> {
         self.check()?;
-        let incoming = self
+        let mut installation = self
             .installing
-            .get_mut(&(replica, generation))
+            .remove(&(replica, generation))
             .ok_or(InstallError::NotInProgress { replica, generation })?;
-        let has_room = self.store.has_room(chunk.len());
-        let rows = if has_room { incoming.take(chunk) } else { Err(ChunkError::DiskFull) };
-        match rows {
-            Ok(batch) => Ok(self.write(batch)?),
-            Err(source) => {
-                self.installing.remove(&(replica, generation));
-                Err(InstallError::Refused { replica, source })
-            }
+        let Installation { incoming, batched_bytes, load } = &mut installation;
+        let bytes = chunk.len();
+        let rows = if self.store.has_room(bytes) {
+            incoming.take(chunk)
+        } else {
+            Err(ChunkError::DiskFull)
+        };
+        let batch = rows.map_err(|source| InstallError::Refused { replica, source })?;
+        if load.is_none() && *batched_bytes > BATCHED_BYTES_MAX {
+            *load = self.store.begin_load();
         }
+        if let Some(load) = load {
+            self.check_loaded(replica, load.add(batch))?;
+        } else {
+            *batched_bytes += bytes;
+            self.write(batch)?;
+        }
+        self.installing.insert((replica, generation), installation);
+        Ok(())
+    }
+
+    fn check_loaded(
+        &mut self,
+        replica: ReplicaKey,
+        result: Result<(), StoreError>,
+    ) -> Result<(), InstallError> {
+        if let Err(StoreError::DiskFull(_)) = result {
+            return Err(InstallError::Refused { replica, source: ChunkError::DiskFull });
+        }
+        Ok(result.inspect_err(|_| self.failed = true)?)
     }
 
     /// Switches to the new generation and to the state of the snapshot, durably and in one batch.
@@ -199,7 +231,7 @@ impl<S: StateStore> Applier<S> {
         state: ReplicaState,
     ) -> Result<ReplicaState, InstallError> {
         self.check()?;
-        let incoming = self
+        let Installation { incoming, load, .. } = self
             .installing
             .remove(&(replica, generation))
             .ok_or(InstallError::NotInProgress { replica, generation })?;
@@ -217,10 +249,13 @@ impl<S: StateStore> Applier<S> {
                 applied: loaded.state.applied.0,
             }));
         }
+        let generation_highest = loaded.state.generation_highest;
+        if let Some(load) = load {
+            self.check_loaded(replica, self.store.finish_load(load))?;
+        }
         if !self.store.has_room(0) {
             return Err(refused(ChunkError::DiskFull));
         }
-        let generation_highest = loaded.state.generation_highest;
         let mut state = ReplicaState { generation, generation_highest, filed_under: None, ..state };
         let tables = read_tables(&self.store.view()?, replica, &mut state)?;
         let mut writer = RowWriter::default();
@@ -252,8 +287,8 @@ impl<S: StateStore> Applier<S> {
     pub fn sweep(&mut self, rows_max: usize) -> Result<bool, ApplyError> {
         self.check()?;
         let Some(generation) = self.next_to_sweep() else { return Ok(false) };
-        if self.store.is_persist_due() {
-            // On a full disk, the deleted rows would otherwise fill the memory.
+        // On a full disk, the deleted rows would otherwise fill the memory.
+        if !self.drop_tables(generation)? || self.store.is_persist_due() {
             return Ok(true);
         }
         let resumed =
@@ -280,6 +315,25 @@ impl<S: StateStore> Applier<S> {
         }
         self.write(batch)?;
         Ok(self.next_to_sweep().is_some())
+    }
+
+    /// Deletes most rows of a large generation without reading them. Returns false if that must
+    /// wait for space, or for a checkpoint: until then, a crash would make it current again.
+    fn drop_tables(
+        &mut self,
+        (replica, generation): (ReplicaKey, u32),
+    ) -> Result<bool, ApplyError> {
+        let prefix = layout::data_prefix(replica, generation);
+        if !self.store.has_tables_within(&prefix) {
+            return Ok(true);
+        }
+        if !self.store.is_durable(&layout::dead_key(replica, generation)) {
+            return Ok(false);
+        }
+        match self.store.drop_tables_within(&prefix) {
+            Err(StoreError::DiskFull(_)) => Ok(false),
+            result => Ok(result.inspect_err(|_| self.failed = true).map(|()| true)?),
+        }
     }
 
     fn next_to_sweep(&self) -> Option<(ReplicaKey, u32)> {
@@ -309,6 +363,7 @@ impl<S: StateStore> Applier<S> {
     }
 
     fn clear(&mut self, replica: ReplicaKey, generation: u32) -> Result<(), ApplyError> {
+        self.drop_tables((replica, generation))?;
         loop {
             let (rows, _) = self.rows_of((replica, generation), None, CLEAR_ROWS)?;
             if rows.is_empty() {

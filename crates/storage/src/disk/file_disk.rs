@@ -104,6 +104,14 @@ impl FileDisk {
         file.on(if result == 0 { Ok(()) } else { Err(std::io::Error::last_os_error()) }, "write", 0)
     }
 
+    /// Gives a file this much space, without writing to it.
+    #[allow(unsafe_code, reason = "std cannot allocate the space of a file")]
+    pub(crate) fn allocate(&self, file: &DiskFile, bytes: u64) -> Result<(), DiskError> {
+        // SAFETY: the call uses no memory.
+        let result = unsafe { libc::fallocate(file.file.as_raw_fd(), 0, 0, bytes.cast_signed()) };
+        file.on(if result == 0 { Ok(()) } else { Err(std::io::Error::last_os_error()) }, "grow", 0)
+    }
+
     fn opened(
         &self,
         options: &OpenOptions,

@@ -17,13 +17,12 @@ pub mod recent;
 mod row_cache;
 pub mod simulated;
 
-use crate::disk::{DiskError, KnownFiles, LostFile};
+use crate::disk::{DiskError, LostFile};
 use bytes::Bytes;
 use memtable::Row;
 use std::ops::ControlFlow;
-use std::time::Duration;
 
-pub use engine::{ClosedStore, Compression, EngineOptions, EngineStore};
+pub use engine::{ClosedStore, Compression, EngineOptions, EngineStore, Load};
 pub use memtable::RowBuilder;
 pub use recent::RecentStore;
 pub use simulated::SimulatedStore;
@@ -76,12 +75,27 @@ pub struct WriteBatch {
 /// The store's reasons for and against another [`StateStore::persist`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CheckpointAdvice {
-    /// Set while compactions fail or lag: the checkpoints that are possible until one succeeds.
-    pub remaining: Option<u64>,
+    /// See [`MergeStatus::holds_writes`].
+    pub waits_for_merges: bool,
     /// Scans keep reading deleted rows in memory, which a checkpoint removes from there.
     pub speeds_up_scans: bool,
     /// A checkpoint is due this much before its full size.
     pub lead_bytes: usize,
+}
+
+/// The work of [`StateStore::compact`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct MergeStatus {
+    /// Rises while a merge makes progress.
+    pub read_bytes: u64,
+    /// The rows that wait for a merge, before compression.
+    pub backlog_bytes: u64,
+    /// The estimated space of replaced and deleted rows.
+    pub garbage_bytes: u64,
+    /// Space in use besides [`StateStore::disk_bytes`]: the reserve, and unfinished merges or loads.
+    pub extra_bytes: u64,
+    /// Whether checkpoints wait for merges.
+    pub holds_writes: bool,
 }
 
 /// The memory that a store uses now.
@@ -149,7 +163,7 @@ pub trait StateStore: Clone + Send + Sync + 'static {
     }
 
     /// Makes checkpoints due this much before their full size, so that replicas with the same rows
-    /// write them at different times. It does not apply while few checkpoints remain.
+    /// write them at different times.
     fn set_checkpoint_lead(&self, _bytes: usize) {}
 
     /// Writes rows in the order of their keys, atomically and durably. If the disk is full, nothing
@@ -159,7 +173,36 @@ pub trait StateStore: Clone + Send + Sync + 'static {
         self.persist()
     }
 
-    /// Whether there is space on the disk for rows of this size.
+    /// `None` if the rows must be written in batches.
+    fn begin_load(&self) -> Option<Load> {
+        None
+    }
+
+    /// Like [`StateStore::write_sorted`], for the rows of a load. No write may run beside it.
+    fn finish_load(&self, load: Load) -> Result<(), StoreError> {
+        load.finish()
+    }
+
+    /// Whether a crash cannot undo any write of this key, and no checkpoint is running.
+    fn is_durable(&self, _key: &[u8]) -> bool {
+        false
+    }
+
+    /// Whether [`StateStore::drop_tables_within`] would free much space.
+    fn has_tables_within(&self, _prefix: &[u8]) -> bool {
+        false
+    }
+
+    /// Deletes those rows with this prefix that it can delete without reading them. That is durable
+    /// at once, even if earlier batches are not. If the disk is full, the store can still be used.
+    fn drop_tables_within(&self, _prefix: &[u8]) -> Result<(), StoreError> {
+        Ok(())
+    }
+
+    /// Gives up the space that the store has reserved for a full disk.
+    fn release_reserve(&self) {}
+
+    /// Whether there is space on the disk for rows of this size. It releases the reserve for them.
     fn has_room(&self, _bytes: usize) -> bool {
         true
     }
@@ -173,17 +216,16 @@ pub trait StateStore: Clone + Send + Sync + 'static {
     /// Without a pacer, compactions never pause.
     fn set_compaction_pacer(&self, _pacer: Box<dyn CompactionPacer>) {}
 
-    /// Changes while a compaction makes progress.
-    fn compaction_progress(&self) -> Duration {
-        Duration::ZERO
+    fn merge_status(&self) -> MergeStatus {
+        MergeStatus::default()
     }
 
     fn checkpoint_advice(&self) -> CheckpointAdvice {
         CheckpointAdvice::default()
     }
 
-    /// Checks that the store's files are still in their directory. May wait for the disk.
-    fn check_files(&self, _known: &mut KnownFiles) -> Result<(), LostFile> {
+    /// Checks that the next few files are still in their directory. May wait for the disk.
+    fn check_files(&self) -> Result<(), LostFile> {
         Ok(())
     }
 

@@ -128,6 +128,13 @@ impl RowCache {
         }
     }
 
+    /// Like [`RowCache::remove`], for the keys from `from` (inclusive) to `to` (exclusive).
+    pub(super) fn remove_range(&self, from: &[u8], to: &[u8]) {
+        *self.writes.write().expect("no thread panics with this lock") += 1;
+        self.rows
+            .retain(|_, row| !(from..to).contains(&&row.key_and_value[..row.key_bytes as usize]));
+    }
+
     fn writes(&self) -> RwLockReadGuard<'_, u64> {
         self.writes.read().expect("no thread panics with this lock")
     }

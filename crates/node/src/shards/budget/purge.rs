@@ -49,7 +49,7 @@ fn before_tail(replica: &Replica, bytes: usize) -> LogIndex {
     if raft.bytes_between(point, raft.last_index()) > bytes { point.next() } else { point }
 }
 
-/// The store has synced the entries up to `indexes`.
+/// The store has synced the entries up to `indexes`. Returns the bytes of those that stay.
 pub(crate) fn purge_entries(
     indexes: &IdMap<ReplicaKey, LogIndex>,
     kept_bytes_max: usize,
@@ -57,15 +57,18 @@ pub(crate) fn purge_entries(
     log: &mut LogQueue,
     transfers: &Transfers,
     cx: &Context,
-) {
+) -> usize {
+    let mut kept_bytes = 0;
     let memory_bytes = 2 * tail_bytes(replicas, cx);
     for (key, through) in choose_purges(indexes, kept_bytes_max, replicas, transfers, cx) {
         let persisted = indexes[&key];
         assert!(through <= persisted, "{key} would purge entries that the store may lose");
         let Some(replica) = replicas.find_mut(key) else { continue };
+        kept_bytes += replica.group.bytes_between(through, persisted);
         purge(replica, through, log);
         replica.group.evict(persisted.min(before_tail(replica, memory_bytes)));
     }
+    kept_bytes
 }
 
 /// A checkpoint must contain the entries.

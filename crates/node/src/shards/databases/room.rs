@@ -11,6 +11,7 @@ use std::time::Duration;
 const MIB: u64 = 1 << 20;
 /// A large store frees its garbage in small merges.
 const MERGE_BYTES_MAX: u64 = 1 << 30;
+const RESERVE_BYTES_MAX: u64 = 300 * MIB;
 /// For the next file of the log.
 const SLACK_BYTES: u64 = 64 * MIB;
 /// A byte of a cache also needs space for its garbage, and for its copy in a merge.
@@ -57,10 +58,17 @@ fn merge_bytes(data_bytes: u64) -> u64 {
     (data_bytes + data_bytes / 2).min(MERGE_BYTES_MAX) + SLACK_BYTES
 }
 
+/// With so much free space, caches of this size do not shrink.
+pub(crate) fn free_bytes_for(cache_bytes: u64) -> u64 {
+    cache_bytes
+        .saturating_mul(SPACE_FACTOR)
+        .saturating_add(RESERVE_BYTES_MAX + merge_bytes(MERGE_BYTES_MAX))
+}
+
 impl DiskUse {
     /// Without the reserve, below which all databases refuse writes, and a margin.
     fn usable_bytes(self) -> u64 {
-        self.free_bytes.saturating_sub((self.total_bytes / 7).min(300 * MIB))
+        self.free_bytes.saturating_sub((self.total_bytes / 7).min(RESERVE_BYTES_MAX))
     }
 
     pub(super) fn bytes_per_second(self, data_bytes: u64) -> u64 {

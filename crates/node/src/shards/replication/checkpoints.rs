@@ -1,11 +1,8 @@
 //! Decides when the store writes a checkpoint (docs/decisions/0033-work-of-the-store.md).
 //!
 //! A checkpoint lets the log purge entries, shortens the next start, and lets compactions free the
-//! space of deleted rows. But the store accepts only a limited number of them between two
-//! compactions, and compactions fail on a full disk. The last ones are therefore kept for deletes
-//! that can free it.
+//! space of deleted rows.
 
-use crate::shards::replica::table::Replicas;
 use crate::shards::replication::disk::Disk;
 use crate::turn::effect::StoreJob;
 use crate::turn::{Context, Turn};
@@ -23,11 +20,6 @@ const GARBAGE_INTERVAL: Duration = Duration::from_secs(15);
 const GARBAGE_BYTES: u64 = 4 << 20;
 /// A start repeats at most this many times `checkpoint_bytes` of work.
 const EFFORT_FACTOR: u64 = 16;
-/// The number of checkpoints that only a large share of deleted data may use.
-const RESERVED: u64 = 128;
-/// With `n` checkpoints left, that share is `SHARE / n` of the remaining data. The reserve then
-/// lasts until the data has shrunk ten million times.
-const SHARE: u64 = 4;
 
 /// The last checkpoint, and the reasons for the next one.
 #[derive(Debug)]
@@ -41,6 +33,8 @@ pub(crate) struct Checkpoints {
     effort_bytes: u64,
     /// How far the data is below its peak since the last checkpoint.
     shrunk_bytes: u64,
+    /// The entries that the log has kept after the last checkpoint.
+    kept_bytes: usize,
 }
 
 impl Checkpoints {
@@ -52,6 +46,7 @@ impl Checkpoints {
             advice: CheckpointAdvice::default(),
             effort_bytes: 0,
             shrunk_bytes: 0,
+            kept_bytes: 0,
         }
     }
 
@@ -65,6 +60,10 @@ impl Checkpoints {
 
     pub(crate) fn is_running(&self) -> bool {
         self.is_running
+    }
+
+    pub(crate) fn waits_for_merges(&self) -> bool {
+        self.advice.waits_for_merges
     }
 
     pub(crate) fn is_overdue(&self, now: Instant) -> bool {
@@ -96,20 +95,18 @@ impl Checkpoints {
         self.shrunk_bytes = (self.shrunk_bytes + bytes_before).saturating_sub(result.bytes);
     }
 
+    pub(crate) fn note_kept(&mut self, bytes: usize) {
+        self.kept_bytes = bytes;
+    }
+
     /// A sweep has deleted rows. They free their space after a checkpoint.
     pub(crate) fn note_swept(&mut self) {
         self.applied_bytes += SWEEP_BYTES;
         self.shrunk_bytes += SWEEP_BYTES as u64;
     }
 
-    pub(crate) fn begin_if_due(
-        &mut self,
-        replicas: &Replicas,
-        disk: &Disk,
-        cx: &Context,
-        turn: &mut Turn,
-    ) {
-        if self.is_running || !self.is_due(replicas, disk, cx) {
+    pub(crate) fn begin_if_due(&mut self, disk: &Disk, cx: &Context, turn: &mut Turn) {
+        if self.is_running || !self.is_due(disk, cx) {
             return;
         }
         self.begin(cx.now.instant);
@@ -117,40 +114,23 @@ impl Checkpoints {
     }
 
     /// A small budget can fill within a tick, so this reason does not wait for the next one.
-    pub(crate) fn begin_if_full(
-        &mut self,
-        replicas: &Replicas,
-        disk: &Disk,
-        cx: &Context,
-        turn: &mut Turn,
-    ) {
+    pub(crate) fn begin_if_full(&mut self, disk: &Disk, cx: &Context, turn: &mut Turn) {
         if self.is_full(0, cx) {
-            self.begin_if_due(replicas, disk, cx, turn);
+            self.begin_if_due(disk, cx, turn);
         }
     }
 
-    fn is_due(&self, replicas: &Replicas, disk: &Disk, cx: &Context) -> bool {
-        // Never rationed: a log that fills the disk would refuse deletes too.
+    fn is_due(&self, disk: &Disk, cx: &Context) -> bool {
         if self.is_full(0, cx) {
             return true;
         }
         let Checkpoints { advice, effort_bytes, shrunk_bytes, .. } = *self;
         let elapsed = cx.now.instant.saturating_since(self.began_at);
-        if let Some(remaining) = advice.remaining {
-            return elapsed >= FULL_DISK_INTERVAL
-                && shrunk_bytes > shrunk_bytes_min(remaining, replicas);
-        }
         let interval = if disk.is_low() { FULL_DISK_INTERVAL } else { cx.config.persist_interval };
         let has_garbage = shrunk_bytes >= GARBAGE_BYTES || advice.speeds_up_scans;
         effort_bytes / EFFORT_FACTOR >= cx.config.memory.checkpoint_bytes as u64
             || (has_garbage && elapsed >= GARBAGE_INTERVAL)
+            || (!disk.is_full() && self.kept_bytes > disk.kept_bytes_max(cx))
             || (self.applied_bytes > 0 && elapsed >= interval)
     }
-}
-
-/// By how much the data must shrink to deserve one of the `remaining` checkpoints.
-fn shrunk_bytes_min(remaining: u64, replicas: &Replicas) -> u64 {
-    let data_bytes: u64 = replicas.values().map(|replica| replica.applied().bytes()).sum();
-    let share = data_bytes * SHARE / remaining.max(1);
-    if remaining > RESERVED { share.min(GARBAGE_BYTES) } else { share }
 }

@@ -1,7 +1,9 @@
 //! The condition of this node's disk, as the log and the store report it.
 
+use crate::shards::databases::room::free_bytes_for;
 use crate::turn::effect::Notice;
 use crate::turn::{Context, Turn};
+use flotilla_types::Feature;
 
 #[derive(Debug, Default)]
 pub(crate) struct Disk {
@@ -50,7 +52,20 @@ impl Disk {
         // The files of the log can take six times the size of the entries.
         let room = if self.is_full() { 0 } else { self.free_bytes.unwrap_or(u64::MAX) / 6 };
         let share = cx.config.memory.retained_bytes as u64;
-        room.clamp(share / 4, cx.config.kept_log_bytes_max.max(share)) as usize
+        let limit = cx.config.kept_log_bytes_max.max(self.spare_bytes(cx));
+        room.clamp(share / 4, limit.max(share)) as usize
+    }
+
+    /// The space that neither writes nor caches need, as far as the log may grow into it.
+    fn spare_bytes(&self, cx: &Context) -> u64 {
+        if !cx.config.may_log_grow || !cx.control.allows(Feature::LongLogs) {
+            return 0;
+        }
+        let caches = cx.control.databases.limits.values().filter(|limit| limit.is_cache);
+        let cache_bytes = caches.fold(0, |sum, limit| limit.bytes_max.saturating_add(sum));
+        let spare = self.free_bytes.unwrap_or(0).saturating_sub(free_bytes_for(cache_bytes));
+        // A start with a damaged store reads all entries into memory, beside its recent rows.
+        spare.min(cx.config.memory.total_bytes as u64 / 4 * 3)
     }
 
     pub(crate) fn note_log_synced(&mut self) {

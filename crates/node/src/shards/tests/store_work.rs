@@ -61,22 +61,10 @@ impl Leader {
     /// Whether a checkpoint begins at this time. It ends at once.
     fn checkpoints_at(&mut self, seconds: u64) -> bool {
         let test = self.test.at(seconds);
-        test.shards.checkpoints.begin_if_due(
-            &test.shards.replicas,
-            &test.shards.disk,
-            &test.cx,
-            &mut test.turn,
-        );
+        test.shards.checkpoints.begin_if_due(&test.shards.disk, &test.cx, &mut test.turn);
         let has_begun = test.flush().store.iter().any(|job| matches!(job, StoreJob::Persist));
         self.handle(StoreEvent::Persisted(IdMap::new()));
         has_begun
-    }
-
-    fn set_remaining(&mut self, count: u64) {
-        self.handle(StoreEvent::Advice(CheckpointAdvice {
-            remaining: Some(count),
-            ..Default::default()
-        }));
     }
 
     /// The number of requests that were refused as not applied because of overload.
@@ -207,41 +195,6 @@ fn freed_space_and_slow_scans_cause_a_checkpoint_soon() {
 }
 
 #[test]
-fn small_deletes_on_a_full_disk_leave_the_last_checkpoints_to_large_ones() {
-    let mut leader = Leader::new();
-    leader.write(&put("big", MIB));
-    leader.write(&put("small", 100));
-    leader.write(&put("small", 0));
-    leader.set_remaining(190);
-    leader.test.shards.handle_disk_room(true, &mut leader.test.turn);
-    assert!(!leader.checkpoints_at(86_400));
-    leader.write(&Mutation { change: flotilla_types::Change::Delete, ..put("big", 0) });
-    assert!(leader.checkpoints_at(86_400));
-}
-
-#[test]
-fn checkpoints_last_until_a_terabyte_is_deleted_in_small_steps() {
-    let mut leader = Leader::new();
-    leader.test.shards.handle_disk_room(true, &mut leader.test.turn);
-    leader.test.shard().fake_applied(|result| result.bytes = 1 << 40);
-    let mut remaining = 191;
-    let mut stored = 1 << 40;
-    for step in 1..=14_000 {
-        let deleted = leader.test.shard().applied().bytes() / 1_000;
-        leader.test.shard().fake_applied(|result| result.bytes -= deleted);
-        leader.test.shards.checkpoints.note_result(&GroupApplied::new(SHARD), deleted);
-        leader.test.shards.checkpoints.note_applied(100);
-        leader.set_remaining(remaining);
-        if leader.checkpoints_at(10 * step) {
-            remaining -= 1;
-            stored = leader.test.shard().applied().bytes();
-            assert!(remaining > 0, "{stored} bytes remain");
-        }
-    }
-    assert!(stored < 8 * MIB as u64, "{stored}");
-}
-
-#[test]
 fn waiting_rewrites_are_limited_in_size() {
     let mut leader = Leader::new();
     let large = splice("new", 8 << 20);
@@ -280,4 +233,40 @@ fn checkpoint_begins_earlier_by_the_advised_lead() {
     leader
         .handle(StoreEvent::Advice(CheckpointAdvice { lead_bytes: 10_000, ..Default::default() }));
     assert!(leader.checkpoints_at(1));
+}
+
+#[test]
+fn log_grows_only_into_space_that_writes_and_caches_do_not_need() {
+    let Leader { mut test, .. } = Leader::new();
+    test.cx.config.memory = crate::MemoryBudget::of(614 << 20);
+    let mut kept_mib = |level, free_mib: u64, cache_mib: u64, may_log_grow| {
+        let control = &mut test.cx.control;
+        control.format_level = level;
+        let limit =
+            flotilla_protocol::databases::Limit { bytes_max: cache_mib << 20, is_cache: true };
+        control.databases.limits.insert(flotilla_types::Space::default(), limit);
+        test.cx.config.may_log_grow = may_log_grow;
+        test.shards.note_free_bytes(Some(free_mib << 20));
+        test.shards.disk.kept_bytes_max(&test.cx) >> 20
+    };
+    assert_eq!(
+        [9_000, 2_400, 1_400, 300].map(|free| kept_mib(5, free, 0, true)),
+        [460, 400, 128, 50]
+    );
+    assert_eq!(
+        [
+            kept_mib(5, 9_000, 2_000, true),
+            kept_mib(4, 9_000, 0, true),
+            kept_mib(5, 9_000, 0, false)
+        ],
+        [128; 3]
+    );
+}
+
+#[test]
+fn idle_node_purges_its_long_log_when_the_spare_space_is_taken() {
+    let mut leader = Leader::new();
+    assert!(!leader.checkpoints_at(100));
+    leader.test.shards.checkpoints.note_kept(1 << 30);
+    assert!(leader.checkpoints_at(100) && !leader.checkpoints_at(200));
 }

@@ -1,19 +1,18 @@
-//! Reads a store without changing any file. The engine cannot: it deletes leftovers when it opens.
+//! Reads a store without changing any file. Opening it would delete leftovers.
 
-use super::tables::overlapping;
+use super::merge::overlapping;
+use super::table::{Folder, Run};
 use super::verify::{find_list, verify_tree};
-use super::{TABLES, store_error};
-use crate::disk::{Disk, FileDisk};
+use super::{list, store_error};
+use crate::disk::FileDisk;
 use crate::store::{RowVisitor, StoreError, StoreView};
 use crate::verify::Audience;
 use bytes::Bytes;
-use flotilla_types::wire::{DecodeError, Reader};
 use lsm_tree::merge::{BoxedIterator, Merger};
 use lsm_tree::mvcc_stream::MvccStream;
-use lsm_tree::{Cache, Checksum, DescriptorTable, InternalValue, SeqNo, Table, TableId, UserKey};
+use lsm_tree::{InternalValue, Table, UserKey};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 const CACHE_BYTES: u64 = 4 << 20;
 const OPEN_FILES_MAX: usize = 256;
@@ -23,17 +22,9 @@ const OPEN_FILES_MAX: usize = 256;
 pub struct ClosedStore {
     /// `None` if the store was never completely created.
     directory: Option<PathBuf>,
-    runs: Vec<Vec<Arc<Table>>>,
+    runs: Vec<Run>,
     /// Writes that are in no table yet. Only a store of release 0.1 has any.
     pub(super) journaled: BTreeMap<UserKey, InternalValue>,
-}
-
-/// An item of the engine's list of tables.
-struct ListedTable {
-    id: TableId,
-    checksum: Checksum,
-    /// Is added to the sequence numbers of its rows.
-    number_base: SeqNo,
 }
 
 impl ClosedStore {
@@ -41,20 +32,8 @@ impl ClosedStore {
     pub fn read(directory: &Path) -> Result<ClosedStore, StoreError> {
         let list = if directory.exists() { find_list(directory)? } else { None };
         let Some(list) = list else { return Ok(ClosedStore::default()) };
-        let cache = Arc::new(Cache::with_capacity_bytes(CACHE_BYTES));
-        let files = Arc::new(DescriptorTable::new(OPEN_FILES_MAX));
-        let open = |ListedTable { id, checksum, number_base }| {
-            let path = directory.join(TABLES).join(id.to_string());
-            let attempted = format!("opening {}", path.display());
-            let files = Some(Arc::clone(&files));
-            Table::recover(path, checksum, number_base, 0, Arc::clone(&cache), files, false, false)
-                .map(Arc::new)
-                .map_err(|error| store_error(&attempted, error))
-        };
-        let mut runs = Vec::new();
-        for run in read_list(directory, &list)? {
-            runs.push(run.into_iter().map(open).collect::<Result<_, _>>()?);
-        }
+        let listed = list::read(&FileDisk::read_only(directory), list)?;
+        let runs = Folder::new(directory, CACHE_BYTES, OPEN_FILES_MAX).open_all(listed)?;
         Ok(ClosedStore { directory: Some(directory.to_owned()), runs, journaled: BTreeMap::new() })
     }
 
@@ -84,7 +63,7 @@ impl ClosedStore {
     }
 
     pub(super) fn tables(&self) -> impl Iterator<Item = &Table> {
-        self.runs.iter().flatten().map(Arc::as_ref)
+        self.runs.iter().rev().flatten().map(|table| &***table)
     }
 
     fn merged<'a>(
@@ -132,34 +111,4 @@ fn visit_rows(
         }
     }
     Ok(())
-}
-
-/// The tables of each run. The list matches its checksum, so any other layout is another format.
-fn read_list(directory: &Path, name: &str) -> Result<Vec<Vec<ListedTable>>, StoreError> {
-    let disk = FileDisk::read_only(directory);
-    let unknown = || StoreError::Format(format!("the list of tables {}", disk.path(name)));
-    let archive = sfa::Reader::new(directory.join(name)).map_err(|_| unknown())?;
-    let section = archive.toc().section(b"tables").ok_or_else(unknown)?;
-    let mut bytes = vec![0; section.len() as usize];
-    disk.read_at(&disk.open(name)?, section.pos(), &mut bytes)?;
-    decode_runs(Reader::new(bytes.into())).map_err(|_| unknown())
-}
-
-fn decode_runs(mut reader: Reader) -> Result<Vec<Vec<ListedTable>>, DecodeError> {
-    let mut runs = Vec::new();
-    for _ in 0..reader.u8("levels")? {
-        for _ in 0..reader.u8("runs")? {
-            let count = reader.u32("tables")?;
-            runs.push((0..count).map(|_| decode_table(&mut reader)).collect::<Result<_, _>>()?);
-        }
-    }
-    reader.finish()?;
-    Ok(runs)
-}
-
-fn decode_table(reader: &mut Reader) -> Result<ListedTable, DecodeError> {
-    let id = reader.u64("table")?;
-    reader.u8("kind of checksum")?;
-    let checksum = Checksum::from_raw(reader.u128("checksum")?);
-    Ok(ListedTable { id, checksum, number_base: reader.u64("sequence number")? })
 }

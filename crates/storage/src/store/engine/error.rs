@@ -23,6 +23,10 @@ pub(super) fn store_error(attempted: &str, error: lsm_tree::Error) -> StoreError
     }
 }
 
+pub(super) fn disk_full() -> StoreError {
+    StoreError::DiskFull(ErrorKind::StorageFull.into())
+}
+
 pub(super) fn is_damage(error: &lsm_tree::Error) -> bool {
     match error {
         // The table is too short, has invalid content, or is missing.

@@ -1,6 +1,6 @@
 //! Key ranges in which scans have found only tombstones. Later scans jump over them.
 //!
-//! A compaction removes a tombstone only at the last level, which may take days in a large store.
+//! A tombstone stays until a merge or a search for garbage reaches it, which may take days.
 //! Until then, each scan of a queue would read all keys that were ever deleted from it.
 
 use super::lock;
@@ -15,7 +15,7 @@ const TOMBSTONES_MIN: usize = 128;
 const GAPS_MAX: usize = 2048;
 
 /// The start (inclusive) and end (exclusive) of each gap. Gaps neither overlap nor touch. They
-/// belong to one list of tables, which never changes, so they stay valid.
+/// belong to the lists of tables between two checkpoints, which all have the same rows.
 #[derive(Debug, Default)]
 pub(super) struct Gaps(Mutex<BTreeMap<Vec<u8>, Vec<u8>>>);
 

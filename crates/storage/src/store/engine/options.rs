@@ -1,9 +1,6 @@
 //! The settings of the store on disk.
 
 use flotilla_types::{ByteSize, Feature};
-use lsm_tree::config::{CompressionPolicy, PinningPolicy};
-use lsm_tree::{Cache, CompressionType, Config, DescriptorTable};
-use std::sync::Arc;
 
 #[derive(Clone, Copy, Debug)]
 pub struct EngineOptions {
@@ -44,23 +41,5 @@ impl Default for EngineOptions {
 impl EngineOptions {
     pub(super) fn row_cache_bytes(&self) -> u64 {
         self.cache_bytes.0 / 4
-    }
-
-    pub(super) fn configure(&self, config: Config) -> Config {
-        let block_cache_bytes = self.cache_bytes.0 - self.row_cache_bytes();
-        let compression = match self.compression {
-            Compression::None => CompressionType::None,
-            Compression::Lz4 => CompressionType::Lz4,
-        };
-        config
-            .use_cache(Arc::new(Cache::with_capacity_bytes(block_cache_bytes)))
-            .use_descriptor_table(Some(Arc::new(DescriptorTable::new(self.open_tables_max))))
-            // The engine's default is to compress.
-            .data_block_compression_policy(CompressionPolicy::all(compression))
-            .index_block_compression_policy(CompressionPolicy::all(CompressionType::None))
-            // The cache refuses large blocks, the more cores the sooner. Each read would load a
-            // whole index again.
-            .index_block_partitioning_policy(PinningPolicy::all(true))
-            .filter_block_partitioning_policy(PinningPolicy::all(true))
     }
 }

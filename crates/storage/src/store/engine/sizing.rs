@@ -5,17 +5,13 @@
 //! index, which has one key for each block. With keys and blocks of 4 KiB, memory would hold every
 //! key. So blocks grow until the top levels are small.
 //!
-//! **Tables.** The engine measures tables and levels after compression, but the time and memory of
-//! a compaction depend on the size before it. So tables shrink if their rows compress very well.
+//! **Tables.** The time and memory of a merge depend on the size before compression. So tables
+//! shrink if their rows compress very well.
 
-use super::tables::Tables;
-use super::{Engine, EngineOptions, lock};
+use super::EngineOptions;
 use crate::disk::{Disk, FileDisk};
-use lsm_tree::config::BlockSizePolicy;
 use lsm_tree::table::{Block, DataBlock};
-use lsm_tree::{AbstractTree, AnyTree, CompressionType, SeqNo, Table, TableId};
-use std::collections::BTreeMap;
-use std::sync::Arc;
+use lsm_tree::{CompressionType, SeqNo, Table};
 
 const BLOCK_BYTES_MIN: u64 = 4 << 10;
 /// Each cold get reads a block, and each scan and compaction holds one for each run.
@@ -29,64 +25,65 @@ const INDEX_BYTES_MIN: u64 = 4 << 20;
 const INDEX_FIXED_BYTES: u64 = 256;
 /// The rows of a table should be at most this many times [`EngineOptions::table_bytes`].
 const EXPANSION_MAX: u64 = 2;
-/// A compaction is abandoned if blocks must grow by this factor.
-const URGENT_GROWTH: u32 = 4;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Sizes {
     pub(super) block_bytes: u32,
+    /// Before compression.
     pub(super) table_bytes: u64,
 }
 
-/// The uncompressed size of each table's rows. Finding it reads the table's file.
-#[derive(Default)]
-pub(super) struct Sizing(BTreeMap<TableId, u64>);
+/// Of one or more tables.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Totals {
+    /// Of the data blocks.
+    pub(super) file_bytes: u64,
+    pub(super) row_bytes: u64,
+    /// Outside the cache.
+    pub(super) memory_bytes: u64,
+    /// The top levels of the indexes, if all blocks had the smallest size.
+    index_bytes: u64,
+}
 
-impl Sizing {
-    fn choose(&mut self, tables: &Tables, options: &EngineOptions) -> Sizes {
-        let known = std::mem::take(&mut self.0);
-        let mut row_bytes = 0;
-        // The size of all top levels, if all tables had the smallest blocks.
-        let mut index_bytes = 0;
-        for table in tables.iter() {
-            let bytes = known.get(&table.id()).copied().unwrap_or_else(|| measure_rows(table));
-            self.0.insert(table.id(), bytes);
-            row_bytes += bytes;
-            let top_level = table.pinned_block_index_size() as u64;
-            let small_blocks = (bytes / BLOCK_BYTES_MIN).min(table.metadata.item_count);
-            index_bytes += top_level.saturating_sub(INDEX_FIXED_BYTES) * small_blocks
-                / table.metadata.data_block_count.max(1);
+impl Totals {
+    /// Reads the table's file.
+    pub(super) fn of(table: &Table) -> Totals {
+        let row_bytes = measure_rows(table);
+        let top_level = table.pinned_block_index_size() as u64;
+        let filter = table.regions.filter_tli.map_or(0, |block| block.size());
+        let small_blocks = (row_bytes / BLOCK_BYTES_MIN).min(table.metadata.item_count);
+        Totals {
+            file_bytes: table.metadata.file_size,
+            row_bytes,
+            memory_bytes: top_level + u64::from(filter + table.regions.metadata.size()),
+            index_bytes: top_level.saturating_sub(INDEX_FIXED_BYTES) * small_blocks
+                / table.metadata.data_block_count.max(1),
         }
+    }
+
+    /// For the new tables of a store with these totals.
+    pub(super) fn sizes(self, options: &EngineOptions) -> Sizes {
         let affordable = (options.cache_bytes.0 / INDEX_CACHE_PART).max(INDEX_BYTES_MIN);
-        let index_bytes_max = (row_bytes / INDEX_ROWS_PART).clamp(1, affordable);
-        let growth = index_bytes.div_ceil(index_bytes_max).next_power_of_two();
-        let shrinkage = row_bytes / tables.bytes().max(1) / EXPANSION_MAX;
+        let index_bytes_max = (self.row_bytes / INDEX_ROWS_PART).clamp(1, affordable);
+        let growth = self.index_bytes.div_ceil(index_bytes_max).next_power_of_two();
+        let expansion = (self.row_bytes / self.file_bytes.max(1)).clamp(1, EXPANSION_MAX);
         Sizes {
             block_bytes: (BLOCK_BYTES_MIN * growth).min(BLOCK_BYTES_MAX) as u32,
-            table_bytes: options.table_bytes.0 / shrinkage.max(1),
+            table_bytes: options.table_bytes.0 * expansion,
         }
     }
 }
 
-impl Engine {
-    pub(super) fn sizes(&self) -> Sizes {
-        lock(&self.sizing).choose(&self.tables(), &self.options)
-    }
+impl std::ops::Add for Totals {
+    type Output = Totals;
 
-    /// Sets the size of new blocks. The settings of the tree can change only while no other thread
-    /// uses it. So each write and each compaction tries before it begins.
-    pub(super) fn resize_blocks(&self) {
-        let desired = self.sizes().block_bytes;
-        let mut tree = lock(&self.tree);
-        if let AnyTree::Standard(tree) = &mut *tree
-            && let Some(tree) = Arc::get_mut(&mut tree.0)
-            && let Some(config) = Arc::get_mut(&mut tree.config)
-        {
-            config.data_block_size_policy = BlockSizePolicy::all(desired);
+    fn add(self, other: Totals) -> Totals {
+        Totals {
+            file_bytes: self.file_bytes + other.file_bytes,
+            row_bytes: self.row_bytes + other.row_bytes,
+            memory_bytes: self.memory_bytes + other.memory_bytes,
+            index_bytes: self.index_bytes + other.index_bytes,
         }
-        // A compaction can take minutes. Meanwhile, each checkpoint would leave its keys in memory.
-        let actual = tree.tree_config().data_block_size_policy[0];
-        self.compactions.set_yielding(desired >= URGENT_GROWTH * actual);
     }
 }
 
@@ -100,7 +97,7 @@ fn measure_rows(table: &Table) -> u64 {
     block_bytes.max(key_bytes * table.metadata.item_count)
 }
 
-/// The engine stores this number with each table, but does not load it.
+/// The library stores this number with each table, but does not load it.
 fn read_uncompressed_bytes(table: &Table) -> Option<u64> {
     let disk = FileDisk::read_only(table.path.parent()?);
     let file = disk.open(&table.id().to_string()).ok()?;

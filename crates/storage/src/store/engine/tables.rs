@@ -1,31 +1,40 @@
-//! Our own list of tables, which all reads use.
-//!
-//! The engine locks its list while it syncs and deletes files. And while one of its snapshots is
-//! open, it keeps every table that was written since, which can be many times the data.
+//! The tables of the store at one moment, and the reads of their rows.
 
 use super::gaps::{Direction, Gaps, Span, Streak};
+use super::list::ListedRuns;
+use super::merge::{Extent, LEVELS, overlapping};
+use super::sizing::Totals;
+use super::table::{Run, Table};
 use super::{Engine, is_damage, store_error};
+use crate::store::layout::prefix_end;
 use crate::store::{RowVisitor, StoreError, StoreView};
 use bytes::Bytes;
 use lsm_tree::merge::Merger;
 use lsm_tree::mvcc_stream::MvccStream;
 use lsm_tree::table::filter::standard_bloom;
-use lsm_tree::{AbstractTree, AnyTree, InternalValue, SeqNo, Table, TableId, UserKey};
+use lsm_tree::{InternalValue, SeqNo, UserKey};
 use std::cell::Cell;
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::ops::{Bound, ControlFlow};
 use std::rc::Rc;
 use std::sync::Arc;
 
 pub(super) struct Tables {
-    /// They have all writes with lower numbers. The engine's memtable is always empty.
-    pub(super) number: SeqNo,
-    /// The newest run first. The tables of a run are sorted and do not overlap.
-    runs: Vec<Vec<Arc<Table>>>,
-    /// The runs of the first level. Each checkpoint adds one.
-    pub(super) uncompacted_runs: usize,
+    /// The oldest first: the [`LEVELS`], and then one for each checkpoint that is not merged yet.
+    pub(super) runs: Vec<Run>,
+    pub(super) totals: Totals,
     skips_damage: bool,
-    gaps: Gaps,
+    gaps: Arc<Gaps>,
+}
+
+/// An atomic change of the list.
+pub(super) struct Change {
+    pub(super) removed: Vec<Arc<Table>>,
+    pub(super) added: Run,
+    /// The run that gets the added tables. `None` for a new one.
+    pub(super) run: Option<usize>,
+    /// Whether reads find the same rows afterwards.
+    pub(super) keeps_rows: bool,
 }
 
 /// A view of the store on disk. It keeps the files of its tables.
@@ -35,81 +44,52 @@ pub struct EngineView {
 }
 
 impl Tables {
-    /// The present tables of the engine. Adds new ones to `held`.
-    pub(super) fn of(
-        tree: &AnyTree,
-        number: SeqNo,
-        held: &mut BTreeMap<TableId, Arc<Table>>,
-    ) -> Arc<Tables> {
-        let mut hold = |table: &Table| {
-            Arc::clone(held.entry(table.id()).or_insert_with(|| Arc::new(table.clone())))
-        };
-        let version = tree.current_version();
-        let runs = version
-            .iter_levels()
-            .flat_map(|level| level.iter())
-            .map(|run| run.iter().map(&mut hold).collect())
-            .collect();
-        let uncompacted_runs = version.l0().run_count();
-        Arc::new(Tables {
-            number,
-            runs,
-            uncompacted_runs,
-            skips_damage: false,
-            gaps: Gaps::default(),
-        })
+    pub(super) fn new(runs: Vec<Run>) -> Tables {
+        let totals = runs.iter().flatten().fold(Totals::default(), |sum, table| sum + table.totals);
+        Tables { runs, totals, skips_damage: false, gaps: Arc::default() }
     }
 
-    /// The newest first.
-    pub(super) fn iter(&self) -> impl DoubleEndedIterator<Item = &Arc<Table>> {
+    pub(super) fn after(&self, change: &Change) -> Tables {
+        let mut removed = BTreeSet::from_iter(change.removed.iter().map(|table| table.id()));
+        let mut runs = self.runs.clone();
+        runs.iter_mut().for_each(|run| run.retain(|table| !removed.remove(&table.listed.id)));
+        assert!(removed.is_empty(), "a change removes only listed tables");
+        runs.push(Vec::new());
+        let run = &mut runs[change.run.unwrap_or(self.runs.len())];
+        for table in &change.added {
+            let at = run.partition_point(|other| other.last_key() < table.first_key());
+            assert!(
+                run.get(at).is_none_or(|next| table.last_key() < next.first_key()),
+                "tables of a run overlap"
+            );
+            run.insert(at, Arc::clone(table));
+        }
+        runs.extract_if(LEVELS.., |run| run.is_empty()).for_each(drop);
+        let gaps = if change.keeps_rows { Arc::clone(&self.gaps) } else { Arc::default() };
+        Tables { gaps, ..Tables::new(runs) }
+    }
+
+    pub(super) fn listed(&self) -> ListedRuns {
+        self.runs.iter().map(|run| run.iter().map(|table| table.listed).collect()).collect()
+    }
+
+    pub(super) fn checkpoints(&self) -> usize {
+        self.runs.len() - LEVELS
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = &Arc<Table>> {
         self.runs.iter().flatten()
     }
 
-    pub(super) fn only(&self, keep: impl Fn(&Table) -> bool) -> Tables {
-        Tables {
-            runs: self
-                .runs
-                .iter()
-                .map(|run| run.iter().filter(|table| keep(table)).cloned().collect())
-                .collect(),
-            gaps: Gaps::default(),
-            ..*self
-        }
-    }
-
-    pub(super) fn bytes(&self) -> u64 {
-        self.iter().map(|table| table.metadata.file_size).sum()
-    }
-
-    /// The memory of the tables outside the cache.
-    pub(super) fn index_bytes(&self) -> u64 {
-        let of_table = |table: &Arc<Table>| {
-            let filter = table.regions.filter_tli.map_or(0, |block| block.size());
-            table.pinned_block_index_size() as u64
-                + u64::from(filter + table.regions.metadata.size())
-        };
-        self.iter().map(of_table).sum()
+    /// Each table with the number of its run.
+    pub(super) fn with_runs(&self) -> impl Iterator<Item = (usize, &Arc<Table>)> {
+        self.runs.iter().enumerate().flat_map(|(at, run)| run.iter().map(move |table| (at, table)))
     }
 
     pub(super) fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        let row = self.find(key)?.filter(|row| !row.is_tombstone());
+        let row = find_in(&self.runs, key)?.filter(|row| !row.is_tombstone());
         // A slice would keep its whole block in memory, outside of any limit.
         Ok(row.map(|row| Bytes::copy_from_slice(&row.value)))
-    }
-
-    /// The newest value or tombstone of a key.
-    pub(super) fn find(&self, key: &[u8]) -> Result<Option<InternalValue>, StoreError> {
-        let hash = standard_bloom::Builder::get_hash(key);
-        for run in &self.runs {
-            if let Some(table) = overlapping(run, key, key).first()
-                && let Some(row) = table
-                    .get(key, SeqNo::MAX, hash)
-                    .map_err(|error| store_error("reading a row", error))?
-            {
-                return Ok(Some(row));
-            }
-        }
-        Ok(None)
     }
 
     /// Visits the rows from `from` (inclusive) to `to` (exclusive).
@@ -155,15 +135,6 @@ impl Tables {
         Ok(ControlFlow::Continue(()))
     }
 
-    pub(super) fn first_key(&self, from: &[u8], to: &[u8]) -> Result<Option<UserKey>, StoreError> {
-        let mut first = None;
-        self.scan(from, to, Direction::Forward, &mut |key, _| {
-            first = Some(UserKey::from(key));
-            ControlFlow::Break(())
-        })?;
-        Ok(first)
-    }
-
     /// A filter that drops the errors of damaged blocks, if this list skips damage.
     fn damage_filter(
         &self,
@@ -184,7 +155,7 @@ impl Tables {
     }
 
     /// The newest value or tombstone of each key in a range.
-    fn rows(
+    pub(super) fn rows(
         &self,
         from: &[u8],
         to: &[u8],
@@ -192,7 +163,7 @@ impl Tables {
         let bounds = (Bound::Included(UserKey::from(from)), Bound::Excluded(UserKey::from(to)));
         let has_skipped = Rc::new(Cell::new(false));
         let runs = if from < to { &self.runs[..] } else { &[] };
-        let runs = runs.iter().map(|run| {
+        let runs = runs.iter().filter(|run| !run.is_empty()).map(|run| {
             let bounds = bounds.clone();
             let has_skipped = Rc::clone(&has_skipped);
             overlapping(run, from, to).iter().flat_map(move |table| {
@@ -203,7 +174,7 @@ impl Tables {
             match row {
                 // A skipped block may have a newer value, or a tombstone.
                 Ok(row) if has_skipped.get() && !row.is_tombstone() => {
-                    match self.find(&row.key.user_key) {
+                    match find_in(&self.runs, &row.key.user_key) {
                         Err(StoreError::Damaged(_)) => None,
                         found => found.transpose(),
                     }
@@ -214,28 +185,35 @@ impl Tables {
     }
 }
 
-/// The tables of a run that may have keys from `first` to `last`.
-pub(super) fn overlapping<'a>(
-    run: &'a [Arc<Table>],
-    first: &[u8],
-    last: &[u8],
-) -> &'a [Arc<Table>] {
-    let run = &run[run.partition_point(|table| **table.metadata.key_range.max() < *first)..];
-    &run[..run.iter().take_while(|table| **table.metadata.key_range.min() <= *last).count()]
+/// The newest value or tombstone of a key.
+pub(super) fn find_in(runs: &[Run], key: &[u8]) -> Result<Option<InternalValue>, StoreError> {
+    let hash = standard_bloom::Builder::get_hash(key);
+    for run in runs.iter().rev() {
+        if let Some(table) = run.get(run.partition_point(|table| table.last_key() < key))
+            && table.first_key() <= key
+            && let Some(row) = table
+                .get(key, SeqNo::MAX, hash)
+                .map_err(|error| store_error("reading a row", error))?
+        {
+            return Ok(Some(row));
+        }
+    }
+    Ok(None)
 }
 
 impl StoreView for EngineView {
     fn keep_only(&mut self, prefix: &[u8]) {
-        let may_have_prefix = |table: &Table| {
-            let min = table.metadata.key_range.min();
-            let max = table.metadata.key_range.max();
-            **max >= *prefix && (**min < *prefix || min.starts_with(prefix))
-        };
-        self.tables = Arc::new(self.tables.only(may_have_prefix));
+        let end = prefix_end(prefix);
+        let runs = self.tables.runs.iter().map(|run| overlapping(run, prefix, &end).to_vec());
+        self.tables = Arc::new(Tables {
+            skips_damage: self.tables.skips_damage,
+            ..Tables::new(runs.collect())
+        });
     }
 
     fn skip_damage(&mut self) {
-        self.tables = Arc::new(Tables { skips_damage: true, ..self.tables.only(|_| true) });
+        self.tables =
+            Arc::new(Tables { skips_damage: true, ..Tables::new(self.tables.runs.clone()) });
     }
 
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {

@@ -1,22 +1,46 @@
-//! Compares the files of the store with their checksums. The engine trusts its list of tables and
-//! may panic if the list is damaged.
+//! Checks that the files of the store exist, and compares them with their checksums.
 
-use super::{CURRENT, EngineStore, TABLES};
-use crate::disk::{Disk, DiskError, FileDisk};
+use super::{CURRENT, Engine, EngineStore, TABLES, list, lock};
+use crate::disk::{Disk, DiskError, FileDisk, LostFile};
 use crate::store::StoreError;
 use crate::verify::{Audience, FileUse, Finding, READ_BYTES, Silent};
-use lsm_tree::{AbstractTree, Table};
+use lsm_tree::Table;
 use std::path::Path;
+use std::sync::atomic::Ordering::Relaxed;
 use xxhash_rust::xxh3::Xxh3;
 
+const CHECKED_TABLES_MAX: usize = 256;
 const RESEED: &str = "start the node: it replaces the data from its log or from other nodes if it \
                       can, and otherwise serves what it can read";
 
 impl EngineStore {
     /// Compares all files with their checksums. Fails if one is damaged.
     pub fn verify(&self, audience: &mut dyn Audience) -> Result<(), StoreError> {
-        let version = self.0.tree().current_version();
-        verify_tree(&self.0.directory, version.iter_tables(), audience)
+        verify_tree(&self.0.directory, self.0.tables().iter().map(|table| &***table), audience)
+    }
+}
+
+impl Engine {
+    /// Checks that the next start would find the list of tables, and the next few tables.
+    pub(super) fn check_files(&self) -> Result<(), LostFile> {
+        // No merge deletes a table while this list has it.
+        let tables = self.tables();
+        let count: usize = tables.runs.iter().map(Vec::len).sum();
+        let first = self.checked_tables.load(Relaxed).min(count);
+        self.checked_tables.store((first + CHECKED_TABLES_MAX) % count.max(1), Relaxed);
+        let next = tables.iter().skip(first).chain(tables.iter().take(first));
+        next.take(CHECKED_TABLES_MAX).try_for_each(|table| table.check_file())?;
+        drop(tables);
+
+        let list = lock(&self.list);
+        let current = self.directory.join(CURRENT);
+        for path in [&current, &self.directory.join(list::name_of(list.number))] {
+            LostFile::detect(path, path.metadata())?;
+        }
+        match list::current_number(&self.disk) {
+            Ok(found) if found != list.number && !list.is_in_doubt => Err(LostFile(current)),
+            _ => Ok(()),
+        }
     }
 }
 
@@ -47,8 +71,8 @@ pub(super) fn verify_tree<'a>(
     result
 }
 
-/// The name of the verified list of tables; `None` for a new store.
-pub(super) fn find_list(directory: &Path) -> Result<Option<String>, StoreError> {
+/// The number of the verified list of tables; `None` for a new store.
+pub(super) fn find_list(directory: &Path) -> Result<Option<u64>, StoreError> {
     let disk = FileDisk::read_only(directory);
     if disk.list()?.iter().any(|name| name == CURRENT) {
         return verify_list(&disk, &mut Silent).map(Some);
@@ -64,8 +88,11 @@ fn has_tables(directory: &Path) -> Result<bool, StoreError> {
         && !FileDisk::read_only(directory.join(TABLES)).list()?.is_empty())
 }
 
-/// Compares the list of tables with its checksum, and returns its name.
-fn verify_list(disk: &FileDisk, audience: &mut dyn Audience) -> Result<String, StoreError> {
+/// Compares the list of tables with its checksum, and returns its number.
+pub(super) fn verify_list(
+    disk: &impl Disk,
+    audience: &mut dyn Audience,
+) -> Result<u64, StoreError> {
     let damaged = |what: &str| Err(StoreError::Damaged(format!("{}: {what}", disk.path(CURRENT))));
     let file = disk.open(CURRENT)?;
     // The last byte is the kind of the checksum.
@@ -77,8 +104,8 @@ fn verify_list(disk: &FileDisk, audience: &mut dyn Audience) -> Result<String, S
     }
     disk.read_at(&file, 0, &mut current)?;
     let (number, expected) = current.split_at(8);
-    let name =
-        format!("v{}", u64::from_le_bytes(number.try_into().expect("the slice has 8 bytes")));
+    let number = u64::from_le_bytes(number.try_into().expect("the slice has 8 bytes"));
+    let name = list::name_of(number);
     if !disk.list()?.contains(&name) {
         return damaged(&format!("the list of tables {name} does not exist"));
     }
@@ -86,13 +113,13 @@ fn verify_list(disk: &FileDisk, audience: &mut dyn Audience) -> Result<String, S
     if *expected != [&found.to_le_bytes()[..], &[0]].concat() {
         damaged(&format!("the list of tables {name} does not match its checksum"))
     } else {
-        Ok(name)
+        Ok(number)
     }
 }
 
 /// Length and XXH3-128 of a file.
 fn checksum(
-    disk: &FileDisk,
+    disk: &impl Disk,
     name: &str,
     audience: &mut dyn Audience,
 ) -> Result<(u64, u128), DiskError> {

@@ -19,13 +19,13 @@ pub use view::RecentView;
 
 use super::memtable::{Memtable, Row, SortedRows};
 use super::{
-    CheckpointAdvice, CompactionPacer, Persist, StateStore, StoreError, StoreMemory, WriteBatch,
+    CheckpointAdvice, CompactionPacer, Load, MergeStatus, Persist, StateStore, StoreError,
+    StoreMemory, WriteBatch,
 };
-use crate::disk::{KnownFiles, LostFile};
+use crate::disk::LostFile;
 use bytes::Bytes;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
-use std::time::Duration;
 
 const CHECKPOINT_BYTES_DEFAULT: usize = 64 << 20;
 /// A checkpoint is advised when slow scans have read this many together.
@@ -104,6 +104,19 @@ impl<S: StateStore> RecentStore<S> {
             });
         }
         Ok(state)
+    }
+
+    /// Changes rows between two checkpoints. Those of the last one then stop being a valid cache.
+    fn change_engine(
+        &self,
+        change: impl FnOnce() -> Result<(), StoreError>,
+    ) -> Result<(), StoreError> {
+        let _no_checkpoint = self.wait_for_checkpoint()?;
+        let mut layers = self.change();
+        layers.written_bytes = 0;
+        let written = std::mem::take(&mut layers.written);
+        drop((layers, written));
+        change()
     }
 
     /// Blocks the writer until a checkpoint has ended.
@@ -221,6 +234,32 @@ impl<S: StateStore> StateStore for RecentStore<S> {
         }))
     }
 
+    fn begin_load(&self) -> Option<Load> {
+        self.engine.begin_load()
+    }
+
+    fn finish_load(&self, load: Load) -> Result<(), StoreError> {
+        self.persist()?;
+        self.change_engine(|| self.engine.finish_load(load))
+    }
+
+    fn is_durable(&self, key: &[u8]) -> bool {
+        let layers = self.read();
+        layers.recent.get(key).is_none() && layers.written.sorted.bytes == 0
+    }
+
+    fn has_tables_within(&self, prefix: &[u8]) -> bool {
+        self.engine.has_tables_within(prefix)
+    }
+
+    fn drop_tables_within(&self, prefix: &[u8]) -> Result<(), StoreError> {
+        self.change_engine(|| self.engine.drop_tables_within(prefix))
+    }
+
+    fn release_reserve(&self) {
+        self.engine.release_reserve();
+    }
+
     fn has_room(&self, bytes: usize) -> bool {
         let layers = self.read();
         self.engine.has_room(layers.recent.sorted.bytes + layers.written.sorted.bytes + bytes)
@@ -234,22 +273,21 @@ impl<S: StateStore> StateStore for RecentStore<S> {
         self.engine.set_compaction_pacer(pacer);
     }
 
-    fn compaction_progress(&self) -> Duration {
-        self.engine.compaction_progress()
+    fn merge_status(&self) -> MergeStatus {
+        self.engine.merge_status()
     }
 
     fn checkpoint_advice(&self) -> CheckpointAdvice {
         let scanned = self.read().scanned_tombstones.load(Relaxed);
-        let remaining = self.engine.checkpoint_advice().remaining;
         CheckpointAdvice {
-            remaining,
+            waits_for_merges: self.merge_status().holds_writes,
             speeds_up_scans: scanned >= SCANNED_TOMBSTONES_MAX,
-            lead_bytes: if remaining.is_some() { 0 } else { self.lead_bytes.load(Relaxed) },
+            lead_bytes: self.lead_bytes.load(Relaxed),
         }
     }
 
-    fn check_files(&self, known: &mut KnownFiles) -> Result<(), LostFile> {
-        self.engine.check_files(known)
+    fn check_files(&self) -> Result<(), LostFile> {
+        self.engine.check_files()
     }
 
     fn stop_compacting(&self) {
@@ -257,10 +295,7 @@ impl<S: StateStore> StateStore for RecentStore<S> {
     }
 
     fn is_persist_due(&self) -> bool {
-        let bytes = self.read().recent.memory_bytes();
-        // Each job of the apply thread asks, and the advice takes further locks.
-        let may_be_due = bytes + self.lead_bytes.load(Relaxed) > self.checkpoint_bytes;
-        may_be_due && bytes + self.checkpoint_advice().lead_bytes > self.checkpoint_bytes
+        self.read().recent.memory_bytes() + self.lead_bytes.load(Relaxed) > self.checkpoint_bytes
     }
 
     fn set_checkpoint_lead(&self, bytes: usize) {

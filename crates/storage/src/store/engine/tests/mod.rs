@@ -1,14 +1,68 @@
 //! Tests that need the inside of the engine.
 #![expect(clippy::disallowed_methods, reason = "the engine uses real files")]
 
+mod faults;
+mod size;
+
+pub(super) use faults::Faults;
+
+use super::merge::pacing::{RUNS_SLOW, RUNS_URGENT};
 use super::*;
 use crate::store::StoreView;
+use crate::store::layout::{GENERATION_PREFIX_BYTES, TABLE_DATA};
 use flotilla_types::{ByteSize, Rng};
+use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::sync::mpsc;
 
+/// In memory if possible, because these tests sync thousands of files.
+fn temporary() -> tempfile::TempDir {
+    let has_memory =
+        FileDisk::read_only("/dev/shm").space().is_some_and(|(free, _)| free > 1 << 30);
+    let in_memory = has_memory.then(|| tempfile::tempdir_in("/dev/shm").ok()).flatten();
+    in_memory.unwrap_or_else(|| tempfile::tempdir().expect("a temporary directory"))
+}
+
+const fn with_tables(bytes: u64) -> EngineOptions {
+    EngineOptions {
+        cache_bytes: ByteSize(8 << 20),
+        table_bytes: ByteSize(bytes),
+        compression: Compression::None,
+        open_tables_max: 128,
+    }
+}
+
+fn prefix_of(replica: u64) -> [u8; GENERATION_PREFIX_BYTES] {
+    std::array::from_fn(|at| if at == 0 { TABLE_DATA } else { replica as u8 })
+}
+
+fn key_of(replica: u64, number: u64) -> Bytes {
+    [&prefix_of(replica)[..], &number.to_be_bytes()].concat().into()
+}
+
+fn used_bytes(engine: &Engine) -> u64 {
+    let files = engine.folder.path.read_dir().expect("a folder").flatten();
+    files.flat_map(|file| file.metadata()).map(|file| file.len()).sum()
+}
+
+impl CompactionPacer for Arc<AtomicU64> {
+    fn note_written(&mut self, bytes: u64) {
+        self.fetch_add(bytes, Relaxed);
+    }
+
+    fn pause(&mut self) -> bool {
+        false
+    }
+}
+
+fn count_merged_bytes(store: &EngineStore) -> Arc<AtomicU64> {
+    let count = Arc::<AtomicU64>::default();
+    store.set_compaction_pacer(Box::new(Arc::clone(&count)));
+    count
+}
+
 fn open(options: EngineOptions) -> (tempfile::TempDir, EngineStore) {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = temporary();
     let store = EngineStore::open(directory.path(), options).expect("a new store");
     (directory, store)
 }
@@ -29,37 +83,36 @@ fn read_bytes() -> u64 {
 
 #[test]
 fn get_does_not_wait_for_the_lock_of_the_engine() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = temporary();
     let store = EngineStore::open(directory.path(), EngineOptions::default()).expect("a new store");
     store
         .write_sorted(&mut [RowWrite { key: "k".into(), value: Some("v".into()) }].into_iter())
         .expect("there is space");
-    let tree = store.0.tree();
-    let _syncing = tree.get_version_history_lock();
+    let _syncing = lock(&store.0.list);
     assert_eq!(store.get(b"k").expect("no fault"), Some("v".into()));
     assert_eq!(store.view().and_then(|view| view.get(b"k")).expect("no fault"), Some("v".into()));
 }
 
 #[test]
 fn writes_slow_down_during_a_long_compaction_but_do_not_wait_for_its_end() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = temporary();
     let store = EngineStore::open(directory.path(), EngineOptions::default()).expect("a new store");
-    let _compacting = lock(&store.0.compacting);
+    let _merging = store.0.merges.interrupt();
     let write = || {
         store
             .write_sorted(&mut [RowWrite { key: "k".into(), value: Some("v".into()) }].into_iter())
             .expect("there is space")
     };
-    (0..RUNS_SLOW + 2).for_each(|_| write());
-    let began = std::time::Instant::now();
+    (0..RUNS_SLOW + 11).for_each(|_| write());
+    assert!(!store.merge_status().holds_writes);
+    store.0.merges.is_working.store(true, Relaxed);
     write();
-    assert!(began.elapsed() >= 3 * SLOW_PAUSE);
-    assert!(SLOW_PAUSE * pause_count(RUNS_MAX) as u32 <= Duration::from_secs(10));
+    assert!(store.merge_status().holds_writes);
 }
 
 #[test]
 fn tables_of_a_closed_view_are_freed_without_a_compaction() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = temporary();
     let store = EngineStore::open(directory.path(), EngineOptions::default()).expect("a new store");
     for _ in 0..8 {
         store
@@ -76,41 +129,6 @@ fn tables_of_a_closed_view_are_freed_without_a_compaction() {
 }
 
 #[test]
-fn full_disk_is_an_error_if_the_new_list_of_tables_is_in_force() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
-    let store = EngineStore::open(directory.path(), EngineOptions::default()).expect("a new store");
-    let full = || store.0.error("writing tables", io::Error::from(ErrorKind::StorageFull).into());
-    assert!(matches!(full(), StoreError::DiskFull(_)));
-    let next = store.0.tree().current_version().id() + 1;
-    std::fs::write(directory.path().join(CURRENT), [&next.to_le_bytes()[..], &[0; 17]].concat())
-        .expect("a writable file");
-    assert!(matches!(full(), StoreError::Io { .. }));
-}
-
-#[test]
-fn full_disk_stays_one_while_a_compaction_ends() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
-    let store = EngineStore::open(directory.path(), EngineOptions::default()).expect("a new store");
-    std::thread::scope(|scope| {
-        let compactions = scope.spawn(|| {
-            for _ in 0..40 {
-                let mut rows = (0..500u32).map(|at| RowWrite {
-                    key: at.to_be_bytes().to_vec().into(),
-                    value: Some(Bytes::new()),
-                });
-                store.write_sorted(&mut rows).expect("there is space");
-                while store.compact().expect("no fault") {}
-            }
-        });
-        while !compactions.is_finished() {
-            let full =
-                store.0.error("writing tables", io::Error::from(ErrorKind::StorageFull).into());
-            assert!(matches!(full, StoreError::DiskFull(_)), "{full}");
-        }
-    });
-}
-
-#[test]
 fn compaction_of_only_deleted_rows_is_progress() {
     let (_directory, store) = open(EngineOptions::default());
     for value in [Some(&b"v"[..]), None, None, None] {
@@ -118,10 +136,14 @@ fn compaction_of_only_deleted_rows_is_progress() {
     }
     while store.compact().expect("no fault") {}
     assert_eq!(store.disk_bytes(), 0);
-    let progress = store.compaction_progress();
-    assert!(progress > Duration::ZERO);
+    let progress = store.merge_status().read_bytes;
+    assert!(progress > 0);
     assert!(!store.compact().expect("no fault"));
-    assert_eq!(store.compaction_progress(), progress, "an idle store must not hide a blocked disk");
+    assert_eq!(
+        store.merge_status().read_bytes,
+        progress,
+        "an idle store must not hide a blocked disk"
+    );
 }
 
 #[test]
@@ -144,7 +166,6 @@ fn only_the_first_scan_reads_the_tombstones_of_a_queue() {
         read_bytes() - before
     };
     let first = bytes_to_find(["010000"; 2]);
-    assert!(!store.compact().expect("no fault"), "the periodic compaction finds no work");
     let second = bytes_to_find(["010000"; 2]);
     assert!(second < first / 10, "{first}, then {second} bytes");
     write(&store, [5_000, 15_000], Some(b"inside the gaps"));
@@ -162,52 +183,15 @@ fn small_store_frees_deleted_rows_although_its_last_row_remains() {
     };
     write(&store, 0..=2_000, Some(&[7; 4_000]));
     let full = bytes_after_compactions();
-    write(&store, 1..400, None);
-    assert!(bytes_after_compactions() > full, "a fifth is not worth a compaction");
+    write(&store, 1..200, None);
+    assert!(bytes_after_compactions() > full, "a tenth is not worth a compaction");
     write(&store, (0..2_000).filter(|key| key % 100 != 0), None);
     assert!(bytes_after_compactions() < full / 20);
 }
 
 #[test]
-fn store_counts_down_to_its_last_checkpoint_and_opens_after_it() {
-    let (directory, store) = open(EngineOptions::default());
-    store.stop_compacting();
-    for _ in 0..RUNS_SLOW {
-        assert_eq!(store.checkpoint_advice().remaining, None);
-        write(&store, [1], Some(b"old"));
-    }
-    for remaining in (1..=RUNS_END - RUNS_SLOW).rev() {
-        assert_eq!(store.checkpoint_advice().remaining, Some(remaining as u64));
-        write(&store, [1], Some(&[remaining as u8]));
-    }
-    assert!(matches!(store.write_sorted(&mut std::iter::empty()), Err(StoreError::DiskFull(_))));
-    drop(store);
-    let store =
-        EngineStore::open(directory.path(), EngineOptions::default()).expect("a valid list");
-    assert_eq!(store.get(b"000001").expect("no fault").as_deref(), Some(&[1][..]));
-    while store.compact().expect("no fault") {}
-    assert_eq!(store.checkpoint_advice().remaining, None);
-}
-
-#[test]
-fn compaction_that_lacked_space_is_repeated_with_more_space_or_other_tables() {
-    let (_directory, store) = open(EngineOptions::default());
-    let fail_with = |free_bytes| {
-        let tables = store.0.tables().number;
-        lock(&store.0.compacting).shortage = Some(Shortage { tables, free_bytes });
-    };
-    fail_with(1 << 60);
-    assert!(matches!(store.compact(), Err(StoreError::DiskFull(_))));
-    write(&store, [1], None);
-    assert!(store.compact().is_ok());
-    fail_with(0);
-    assert!(store.compact().is_ok());
-}
-
-#[test]
 fn files_that_compactions_delete_are_not_lost() {
     let (_directory, store) = open(EngineOptions::default());
-    let mut known = KnownFiles::default();
     std::thread::scope(|scope| {
         let compactions = scope.spawn(|| {
             for _ in 0..40 {
@@ -216,7 +200,7 @@ fn files_that_compactions_delete_are_not_lost() {
             }
         });
         while !compactions.is_finished() {
-            assert_eq!(store.check_files(&mut known), Ok(()));
+            assert_eq!(store.check_files(), Ok(()));
         }
     });
 }
@@ -240,7 +224,7 @@ fn scan_both_ways(store: &EngineStore, from: u32, to: u32) -> Vec<(u32, u8)> {
 
 #[test]
 fn concurrent_compactions_neither_lose_nor_revive_rows_of_deleted_ranges() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = temporary();
     let options = EngineOptions { table_bytes: ByteSize(16 << 10), ..Default::default() };
     let mut rng = Rng::new(1);
     let mut model = BTreeMap::new();
@@ -270,7 +254,7 @@ fn concurrent_compactions_neither_lose_nor_revive_rows_of_deleted_ranges() {
 }
 
 fn compact_all(store: &EngineStore) {
-    assert!((0..1_000).any(|_| !store.compact().expect("no fault")), "compactions do not end");
+    assert!((0..20_000).any(|_| !store.compact().expect("no fault")), "compactions do not end");
 }
 
 /// Writes one run of random keys with empty values.
@@ -312,23 +296,11 @@ fn indexes_in_memory_are_a_small_part_of_keys_of_any_length() {
         }
         let index_bytes = store.memory().index_bytes;
         assert!(index_bytes < store.disk_bytes() / 40, "{key_bytes}: {index_bytes}");
-        assert_eq!(store.0.sizes().block_bytes == 4096, key_bytes == 64);
+        assert_eq!(
+            store.0.tables().totals.sizes(&store.0.options).block_bytes == 4096,
+            key_bytes == 64
+        );
     }
-}
-
-#[test]
-fn compaction_yields_until_blocks_have_grown() {
-    let (_directory, store) = open(EngineOptions::default());
-    let other_user = store.0.tree();
-    let mut rng = Rng::new(1);
-    for _ in 0..4 {
-        write_random_keys(&store, &mut rng, 100, 4096);
-    }
-    assert!(store.compact().expect("yielding is not an error"));
-    assert_eq!(store.0.tables().uncompacted_runs, 4);
-    drop(other_user);
-    compact_all(&store);
-    assert!(store.memory().index_bytes < store.disk_bytes() / 20);
 }
 
 #[test]
@@ -344,31 +316,6 @@ fn tables_of_very_compressible_rows_do_not_grow_with_the_compression() {
     compact_all(&store);
     let rows = store.0.tables().iter().map(|table| table.metadata.item_count).max();
     assert!(matches!(rows, Some(64..256)), "{rows:?}");
-}
-
-#[test]
-fn search_for_garbage_takes_several_steps_and_rests_until_tables_change() {
-    let (_directory, store) = open(EngineOptions {
-        table_bytes: ByteSize(4 << 10),
-        cache_bytes: ByteSize(0),
-        ..Default::default()
-    });
-    let count = 2 * garbage::EXAMINED_TABLES_MAX as u32;
-    for _ in 0..4 {
-        write(&store, 0..count, Some(&[7; 4096]));
-    }
-    compact_all(&store);
-    let full = store.disk_bytes();
-    write(&store, [0, 1], None);
-    assert!(store.compact().expect("no fault"));
-    assert!(store.disk_bytes() > full, "the first step does not reach the deleted tables");
-    compact_all(&store);
-    assert!(store.disk_bytes() < full);
-    write(&store, [1, count], None);
-    compact_all(&store);
-    let before = read_bytes();
-    compact_all(&store);
-    assert!(read_bytes() - before < 1_000);
 }
 
 /// Pauses until the test no longer receives. Each pause ends when the test drops the sender.
@@ -410,8 +357,8 @@ fn count_pauses(store: &EngineStore, act: impl Fn()) -> usize {
 fn checkpoints_pass_a_paused_compaction_until_it_is_urgent() {
     let (_directory, store) = open(EngineOptions::default());
     let pauses = count_pauses(&store, || write(&store, [1], Some(b"new")));
-    assert_eq!(pauses, pacing::RUNS_URGENT - 4);
-    assert_eq!(store.0.tables().uncompacted_runs, pauses);
+    assert_eq!(pauses, RUNS_URGENT - 4);
+    assert_eq!(store.0.tables().checkpoints(), pauses);
     assert_eq!(store.get(b"000001").expect("no fault"), Some("new".into()));
 }
 
@@ -419,5 +366,37 @@ fn checkpoints_pass_a_paused_compaction_until_it_is_urgent() {
 fn stop_ends_a_paused_compaction() {
     let (_directory, store) = open(EngineOptions::default());
     assert_eq!(count_pauses(&store, || store.stop_compacting()), 1);
-    assert_eq!(store.0.tables().uncompacted_runs, 4);
+    assert_eq!(store.0.tables().checkpoints(), 4);
+}
+
+#[test]
+fn checkpoints_end_only_if_they_cannot_even_merge_each_other() {
+    let (directory, store) = open(EngineOptions::default());
+    store.stop_compacting();
+    (1..=RUNS_END).for_each(|count| write(&store, [1], Some(&[count as u8])));
+    let refused =
+        store.write_sorted(&mut [RowWrite { key: "000001".into(), value: None }].into_iter());
+    assert!(matches!(refused, Err(StoreError::DiskFull(_))));
+    drop(store);
+    let store =
+        EngineStore::open(directory.path(), EngineOptions::default()).expect("a valid list");
+    (0..100).for_each(|_| write(&store, [2], None));
+    assert_eq!(store.get(b"000001").expect("no fault").as_deref(), Some(&[255][..]));
+}
+
+#[test]
+fn merge_that_lacked_space_is_repeated_with_more_space_or_other_tables() {
+    let (_directory, store) = open(EngineOptions::default());
+    let add_space = || _ = store.0.faults.capacity.fetch_add(1 << 30, Relaxed);
+    add_space();
+    for remedy in [&add_space as &dyn Fn(), &|| write(&store, [1], None)] {
+        (0..4).for_each(|_| write(&store, [1], Some(b"v")));
+        *lock(&store.0.faults.hook) = Some(Box::new(|| Err(disk_full())));
+        for _ in 0..2 {
+            assert!(matches!(store.compact(), Err(StoreError::DiskFull(_))));
+            *lock(&store.0.faults.hook) = None;
+        }
+        remedy();
+        assert!(store.compact().expect("there is space"));
+    }
 }

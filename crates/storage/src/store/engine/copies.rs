@@ -1,0 +1,153 @@
+//! Adds and removes the rows of a replica as whole tables.
+
+use super::merge::{Extent, LEVELS, file_bytes, overlapping};
+use super::output::Output;
+use super::table::{ListedTable, Run, Table};
+use super::tables::{Change, Tables};
+use super::{Engine, lock, store_error};
+use crate::store::layout::prefix_end;
+use crate::store::{StoreError, WriteBatch};
+use lsm_tree::mvcc_stream::MvccStream;
+use std::sync::Arc;
+use std::sync::mpsc::{SyncSender, sync_channel};
+use std::thread::JoinHandle;
+
+/// Less than this part of a table is not worth the interruption of a merge.
+const DROPPED_PART_MIN: u64 = 8;
+
+/// Rows with rising keys that a thread writes into tables. Nothing sees them before
+/// [`StateStore::finish_load`](crate::store::StateStore::finish_load). Dropping it deletes them.
+pub struct Load {
+    engine: Arc<Engine>,
+    batches: Option<SyncSender<WriteBatch>>,
+    thread: Option<JoinHandle<Result<Run, StoreError>>>,
+}
+
+impl Load {
+    /// `None` if the system has no further thread.
+    pub(super) fn begin(engine: Arc<Engine>) -> Option<Load> {
+        let (batches, received) = sync_channel::<WriteBatch>(0);
+        let shared = Arc::clone(&engine);
+        let write = move || {
+            let mut output = Output::new(&shared, shared.space().floor());
+            received
+                .iter()
+                .flat_map(|batch| batch.writes())
+                .try_for_each(|row| output.add_new(row))?;
+            output.take()
+        };
+        let thread = std::thread::Builder::new().name("load".to_owned()).spawn(write).ok()?;
+        Some(Load { engine, batches: Some(batches), thread: Some(thread) })
+    }
+
+    /// Waits for the previous batch. After an error, the load must be dropped.
+    pub fn add(&mut self, batch: WriteBatch) -> Result<(), StoreError> {
+        let sent = self.batches.as_ref().expect("it has not failed").send(batch);
+        sent.map_err(|_| self.join().err().expect("only an error ends the thread early"))
+    }
+
+    fn join(&mut self) -> Result<Run, StoreError> {
+        self.batches = None;
+        self.thread.take().expect("it has not failed").join().expect("the thread does not panic")
+    }
+
+    pub(in crate::store) fn finish(mut self) -> Result<(), StoreError> {
+        let run = self.join()?;
+        let (Some(first), Some(last)) = (run.first(), run.last()) else { return Ok(()) };
+        let (from, to) = (first.first_key().to_vec(), [last.last_key(), &[0]].concat());
+        let engine = &*self.engine;
+        let mut last_number = lock(&engine.last_number);
+        let _merges = engine.merges.interrupt();
+        let listed = match engine.make_place(&from, &to) {
+            Ok(Some(mut change)) => {
+                change.added.extend(run);
+                engine.change(change)
+            }
+            // Like a checkpoint, the rows then replace older ones.
+            Ok(None) | Err(StoreError::Damaged(_) | StoreError::DiskFull(_)) => {
+                *last_number += 1;
+                let renumber = |table: Arc<Table>| {
+                    let new = engine
+                        .folder
+                        .open(ListedTable { number_base: *last_number, ..table.listed })?;
+                    // Only one of the two may delete the file.
+                    table.keep_file();
+                    new.delete_on_drop();
+                    Ok(new)
+                };
+                engine.add_run(run.into_iter().map(renumber).collect::<Result<_, StoreError>>()?)
+            }
+            Err(error) => Err(error),
+        };
+        engine.rows.remove_range(&from, &to);
+        listed
+    }
+}
+
+impl Drop for Load {
+    fn drop(&mut self) {
+        if self.thread.is_some() {
+            let _ = self.join();
+        }
+    }
+}
+
+impl std::fmt::Debug for Load {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.write_str("Load")
+    }
+}
+
+impl Engine {
+    /// The change after which no table of the last level spans these keys. `None` if any table has
+    /// a row or a tombstone among them.
+    fn make_place(&self, from: &[u8], to: &[u8]) -> Result<Option<Change>, StoreError> {
+        let tables = self.tables();
+        if tables.rows(from, to).next().transpose()?.is_some() {
+            return Ok(None);
+        }
+        let removed = overlapping(&tables.runs[0], from, from).to_vec();
+        let mut output = Output::new(self, self.space().floor());
+        let mut is_before = true;
+        for row in MvccStream::new(removed.iter().flat_map(|table| table.iter())) {
+            let row = row.map_err(|error| store_error("dividing a table", error))?;
+            if *row.key.user_key > *from && std::mem::take(&mut is_before) {
+                output.end_table()?;
+            }
+            output.add(row)?;
+        }
+        Ok(Some(Change { removed, added: output.take()?, run: Some(0), keeps_rows: false }))
+    }
+
+    pub(super) fn has_tables_within(&self, prefix: &[u8]) -> bool {
+        file_bytes(&droppable(&self.tables(), prefix))
+            > self.options.table_bytes.0 / DROPPED_PART_MIN
+    }
+
+    pub(super) fn drop_tables_within(&self, prefix: &[u8]) -> Result<(), StoreError> {
+        let _merges = self.merges.interrupt();
+        let removed = droppable(&self.tables(), prefix);
+        let dropped =
+            self.change(Change { removed, added: Vec::new(), run: None, keeps_rows: false });
+        self.rows.remove_range(prefix, &prefix_end(prefix));
+        dropped
+    }
+}
+
+/// The tables that have only keys with this prefix, and hide no row of a table that stays.
+fn droppable(tables: &Tables, prefix: &[u8]) -> Vec<Arc<Table>> {
+    let end = prefix_end(prefix);
+    let mut dropped = Vec::new();
+    let mut kept: Vec<Run> = Vec::with_capacity(LEVELS);
+    for run in &tables.runs {
+        let (inside, others) = overlapping(run, prefix, &end).iter().cloned().partition(|table| {
+            let (first, last) = (table.first_key(), table.last_key());
+            first.starts_with(prefix)
+                && last.starts_with(prefix)
+                && kept.iter().all(|older| overlapping(older, first, last).is_empty())
+        });
+        kept.push(others);
+        dropped.extend(inside);
+    }
+    dropped
+}

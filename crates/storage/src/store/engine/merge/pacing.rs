@@ -1,0 +1,71 @@
+//! Who waits for whom: merges for the pacer while they are not urgent (decision 70), and
+//! checkpoints for merges that lag.
+//!
+//! A paused merge holds no lock that a read or a checkpoint needs.
+
+use super::choice::RUNS_DUE;
+use super::garbage::Need;
+use crate::store::StoreError;
+use crate::store::engine::{Engine, RUNS_END, disk_full, lock};
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+pub(in crate::store::engine) const RUNS_URGENT: usize = RUNS_DUE + 2;
+/// Reads look into all runs. For each one beyond these, a checkpoint pauses once.
+pub(in crate::store::engine) const RUNS_SLOW: usize = 64;
+/// With more, a checkpoint first merges the newest ones itself.
+const RUNS_SELF_MERGING: usize = 220;
+const PAUSE: Duration = Duration::from_millis(100);
+const PAUSES_MAX: usize = 100;
+/// After this many pauses, the node reports a backlog.
+const PAUSES_NOTICED: usize = 10;
+/// While garbage takes the last space, slow writes are better than refused ones.
+const PAUSES_FOR_SPACE: usize = 30;
+
+impl Engine {
+    /// Blocks until the merge may continue or must end.
+    pub(super) fn wait_for_pacer(&self) {
+        while !self.merges.must_end()
+            && self.tables().checkpoints() < RUNS_URGENT
+            && self.need(self.space(), false) == Need::Low
+            && lock(&self.merges.pacer).as_mut().is_some_and(|pacer| pacer.pause())
+        {}
+    }
+
+    /// Call this before a checkpoint.
+    pub(in crate::store::engine) fn wait_for_merges(&self) -> Result<(), StoreError> {
+        let mut pauses = 0;
+        while self.merges.is_working.load(Relaxed)
+            && !self.merges.is_stopped.load(Relaxed)
+            && pauses < self.pause_count()
+        {
+            self.merges.holds_writes.fetch_or(pauses >= PAUSES_NOTICED, Relaxed);
+            #[expect(clippy::disallowed_methods, reason = "the simulation replaces the engine")]
+            std::thread::sleep(PAUSE);
+            pauses += 1;
+        }
+        self.note_relief();
+        if self.tables().checkpoints() < RUNS_SELF_MERGING {
+            return Ok(());
+        }
+        match self.merge_newest() {
+            Err(error @ StoreError::Io { .. }) => Err(error),
+            _ if self.tables().checkpoints() >= RUNS_END => Err(disk_full()),
+            // The list has places for some more runs.
+            _ => Ok(()),
+        }
+    }
+
+    pub(super) fn note_relief(&self) {
+        if !self.merges.is_working.load(Relaxed) || self.pause_count() <= PAUSES_NOTICED {
+            self.merges.holds_writes.store(false, Relaxed);
+        }
+    }
+
+    fn pause_count(&self) -> usize {
+        let for_runs = (self.tables().checkpoints() + 1).saturating_sub(RUNS_SLOW).min(PAUSES_MAX);
+        let lacks_space = self.need(self.space(), false) == Need::Urgent
+            && self.merges.garbage_bytes.load(Relaxed) > self.options.table_bytes.0;
+        for_runs.max(if lacks_space { PAUSES_FOR_SPACE } else { 0 })
+    }
+}
