@@ -16,7 +16,7 @@ use crate::scenario::health::{catch_up, distance, healthy_nodes, one_way, round_
 use crate::scenario::limits::{backlogs, commands, linear};
 use crate::scenario::{
     apps, bulk, cold, compare_etcd, compare_redis, compare_types, dashboard, idle, large_set,
-    many_keys, mass_expiry, pairs, pressure, redis_pressure, scan, starts, watchers,
+    many_keys, mass_expiry, pairs, pressure, redis_pressure, scan, size, starts, watchers,
 };
 use anyhow::bail;
 use clap::Parser;
@@ -141,6 +141,12 @@ pub const RUNS: &[Run] = &[
                 features (root)",
         options: "--memory-mib 96 --threads 3",
         kind: Custom(|context, report| Box::pin(pairs::run(context, report))),
+    },
+    Run {
+        name: "size",
+        about: "stores of many times their memory: a full disk, power cuts in merges, growth (root)",
+        options: "--value-bytes 4000 --rounds 200 --load-mib 20480",
+        kind: Custom(|context, report| Box::pin(size::run(context, report))),
     },
     Run {
         name: "mass-expiry",

@@ -20,5 +20,6 @@ pub mod pairs;
 pub mod pressure;
 pub mod redis_pressure;
 pub mod scan;
+pub mod size;
 pub mod starts;
 pub mod watchers;
