@@ -145,7 +145,9 @@ fn assess_group(evidence: &Evidence, state: &GroupEvidence, losses_max: usize) -
     // A slow disk may be one that hangs, and a full one may have no space for the log.
     let degraded = |node| evidence.nodes.get(&node)?.degraded;
     let has_space = |node| degraded(node) != Some(DegradedReason::DiskFull);
-    let is_slow = |node| degraded(node) == Some(DegradedReason::SlowDisk);
+    let is_slow = |node| {
+        matches!(degraded(node), Some(DegradedReason::SlowDisk | DegradedReason::MergeBacklog))
+    };
     let is_intact =
         |node| !state.damaged_on.contains(&node) && !state.unsure_on.contains_key(&node);
     let is_reliable = |node| has_space(node) && !is_slow(node) && is_intact(node);

@@ -70,6 +70,7 @@ pub(super) struct LeaderEligibility {
     wrong_clock: Option<Instant>,
     /// Why this node should not lead.
     own: Option<DegradedReason>,
+    has_merge_backlog: bool,
     next_message: Instant,
     /// Degraded peers, and when they last reported it.
     peers: IdMap<NodeId, (DegradedReason, Instant)>,
@@ -166,6 +167,7 @@ impl LeaderEligibility {
             clock_off: None,
             wrong_clock: None,
             own: None,
+            has_merge_backlog: false,
             next_message: now,
             peers: IdMap::new(),
             pausing: IdMap::new(),
@@ -210,6 +212,7 @@ impl LeaderEligibility {
     fn watch(&mut self, signs: Signs, offset_ms: Option<i64>, now: Instant) -> bool {
         self.last_timer = self.last_timer + signs.planned_sleep;
         self.oldest_apply = aged(self.oldest_apply, signs.oldest_apply_job);
+        self.has_merge_backlog = signs.has_merge_backlog;
         self.note(signs.oldest_log_job, now);
         self.note_clock(offset_ms, now);
         let reason = match signs {
@@ -244,7 +247,7 @@ impl LeaderEligibility {
         }
         self.oldest_log_job = aged(self.oldest_log_job, oldest);
         // Entries that wait for merges say nothing about the disk.
-        let factor = if self.own == Some(DegradedReason::MergeBacklog) { 3 } else { 1 };
+        let factor = if self.has_merge_backlog { 5 } else { 1 };
         if lasts(self.oldest_log_job, self.stall_ticks)
             || lasts(self.oldest_apply, factor * self.hang_ticks())
             || self.has_hanging_read
@@ -319,7 +322,7 @@ mod tests {
         let mut eligibility = LeaderEligibility::new(at(0));
         let signs =
             Signs { has_merge_backlog: true, oldest_apply_job: Some(1), ..Signs::default() };
-        let mut reasons = Vec::from_iter((1..12 * u64::from(STALL_TICKS)).map(|tick| {
+        let mut reasons = Vec::from_iter((1..18 * u64::from(STALL_TICKS)).map(|tick| {
             eligibility.watch(signs, None, at(20 * tick));
             eligibility.own()
         }));

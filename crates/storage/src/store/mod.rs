@@ -183,7 +183,7 @@ pub trait StateStore: Clone + Send + Sync + 'static {
         load.finish()
     }
 
-    /// Whether a crash cannot undo any write of this key, and no checkpoint is running.
+    /// Whether a crash cannot undo any write of this key.
     fn is_durable(&self, _key: &[u8]) -> bool {
         false
     }

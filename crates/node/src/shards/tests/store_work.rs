@@ -7,7 +7,7 @@ use crate::turn::LocalRequest;
 use crate::turn::effect::{ReplyTo, StoreJob, Waiter};
 use crate::turn::event::StoreEvent;
 use flotilla_protocol::request::{FailureReason, Reply, Request};
-use flotilla_state_machine::{GroupApplied, GroupApply, MutationBatch, ReplicaState};
+use flotilla_state_machine::{GroupApply, MutationBatch, ReplicaState};
 use flotilla_storage::store::{CheckpointAdvice, SimulatedStore};
 use flotilla_types::{
     DeadlineRule, Edit, Entry, EntryKind, GroupId, IdMap, Key, LogIndex, Membership, Mutation,

@@ -50,7 +50,7 @@ impl Reserve {
         store_bytes: u64,
         table_bytes: u64,
     ) {
-        let desired = (store_bytes / 8).min(2 * table_bytes + 96 * MIB) / MIB * MIB;
+        let desired = (store_bytes / 8).min(2 * table_bytes + 32 * MIB) / MIB * MIB;
         if desired < self.bytes / 2 {
             self.release();
         }

@@ -245,7 +245,7 @@ impl<S: StateStore> StateStore for RecentStore<S> {
 
     fn is_durable(&self, key: &[u8]) -> bool {
         let layers = self.read();
-        layers.recent.get(key).is_none() && layers.written.sorted.bytes == 0
+        layers.recent.get(key).is_none() && layers.written.sorted.get(key).is_none()
     }
 
     fn has_tables_within(&self, prefix: &[u8]) -> bool {

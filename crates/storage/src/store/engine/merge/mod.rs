@@ -31,8 +31,9 @@ pub(super) use garbage::Findings;
 /// With space for fewer tables, garbage is removed during writes too, or even before any merge.
 const SHORT_TABLES: u64 = 16;
 const URGENT_TABLES: u64 = 3;
-/// The tables that one step samples: always, and while it finds no garbage and has the time.
+/// The tables that one step samples: at low need, beside known garbage, and otherwise.
 const SAMPLED_TABLES_MIN: usize = 2;
+const SAMPLED_TABLES_USUAL: usize = 4;
 const SAMPLED_TABLES_MAX: usize = 64;
 
 /// What other threads share with the one that merges.
@@ -138,7 +139,7 @@ impl Engine {
             written_rows: rows,
             free_bytes: space.free.min(self.space().free),
         });
-        if state.shortage.is_some() {
+        if state.shortage.is_some() && !self.space().accepts_puts() {
             lock(&self.reserve).release();
         } else {
             let store_bytes = self.tables().totals.file_bytes;
@@ -156,13 +157,14 @@ impl Engine {
     fn run_step(&self, state: &mut State, rows: u64, space: Space) -> Result<bool, Stop> {
         let is_idle = state.rested_at == Some(rows);
         let need = if state.shortage.is_some() { Need::Urgent } else { self.need(space, is_idle) };
-        let has_many_runs = self.tables().checkpoints() >= pacing::RUNS_SLOW / 2;
+        let has_many_runs = self.tables().checkpoints() >= pacing::RUNS_SLOW;
         let is_garbage_first = need == Need::Urgent && (!has_many_runs || state.shortage.is_some());
         if is_garbage_first && self.free_garbage(state, need, rows)? {
             return Ok(true);
         }
         // A merge takes the space for puts only if it cannot wait, or they are refused anyway.
-        let spares_puts = !has_many_runs && space.accepts_puts();
+        let spares_puts =
+            self.tables().checkpoints() < 2 * pacing::RUNS_SLOW && space.accepts_puts();
         let kept_free = if spares_puts { space.needed_for_puts() } else { space.floor() };
         let conditions = self.conditions(space.free.saturating_sub(kept_free), is_idle, state);
         let chosen = choice::choose(&self.tables().runs, conditions);
@@ -206,10 +208,10 @@ impl Engine {
                 && !(has_old_views && Arc::strong_count(table) > 1)
         };
         let choose = || garbage::choose(&tables, need, table_bytes, is_allowed);
-        let count = if need == Need::Low || choose().is_some() {
-            SAMPLED_TABLES_MIN
-        } else {
-            SAMPLED_TABLES_MAX
+        let count = match need {
+            Need::Low => SAMPLED_TABLES_MIN,
+            _ if choose().is_some() => SAMPLED_TABLES_USUAL,
+            _ => SAMPLED_TABLES_MAX,
         };
         self.renew_estimates(count, state, need, rows)?;
         choose().map_or(Ok(false), |(run, table)| self.clean(run, &table, need).map(|()| true))

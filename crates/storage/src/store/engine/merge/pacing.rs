@@ -3,7 +3,7 @@
 //!
 //! A paused merge holds no lock that a read or a checkpoint needs.
 
-use super::choice::RUNS_DUE;
+use super::choice::{LEVELS, RUNS_DUE, file_bytes};
 use super::garbage::Need;
 use crate::store::StoreError;
 use crate::store::engine::{Engine, RUNS_END, disk_full, lock};
@@ -19,8 +19,8 @@ const PAUSE: Duration = Duration::from_millis(100);
 const PAUSES_MAX: usize = 100;
 /// After this many pauses, the node reports a backlog.
 const PAUSES_NOTICED: usize = 10;
-/// While garbage takes the last space, slow writes are better than refused ones.
-const PAUSES_FOR_SPACE: usize = 30;
+/// While merges need the last space, slow writes are better than refused ones.
+const PAUSES_FOR_SPACE: usize = 50;
 
 impl Engine {
     /// Blocks until the merge may continue or must end.
@@ -63,9 +63,13 @@ impl Engine {
     }
 
     fn pause_count(&self) -> usize {
-        let for_runs = (self.tables().checkpoints() + 1).saturating_sub(RUNS_SLOW).min(PAUSES_MAX);
-        let lacks_space = self.need(self.space(), false) == Need::Urgent
-            && self.merges.garbage_bytes.load(Relaxed) > self.options.table_bytes.0;
+        let (tables, space) = (self.tables(), self.space());
+        let for_runs = (tables.checkpoints() + 1).saturating_sub(RUNS_SLOW).min(PAUSES_MAX);
+        // The merge of the checkpoints needs their space once more.
+        let waiting_bytes = tables.runs[LEVELS..].iter().map(|run| file_bytes(run)).sum();
+        let has_too_many = tables.checkpoints() >= 2 * RUNS_DUE && space.lacks(waiting_bytes);
+        let lacks_space =
+            space.accepts_puts() && (has_too_many || self.need(space, false) == Need::Urgent);
         for_runs.max(if lacks_space { PAUSES_FOR_SPACE } else { 0 })
     }
 }

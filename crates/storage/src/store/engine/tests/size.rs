@@ -169,16 +169,16 @@ fn store_of_16_000_tables_with_a_backlog_takes_writes_deletes_and_a_copy() {
 fn many_checkpoints_of_tombstones_free_a_disk_below_its_floor() {
     let (_directory, store) = open(with_tables(4 << 20));
     let rows = |part, value: Option<Bytes>| {
-        (0..1_200).map(move |at| RowWrite {
+        (0..700).map(move |at| RowWrite {
             key: [&[7; 200][..], &key_of(part, at)].concat().into(),
             value: value.clone(),
         })
     };
     store
-        .write_sorted(&mut (0..40).flat_map(|part| rows(part, Some(vec![7; 4_000].into()))))
+        .write_sorted(&mut (0..70).flat_map(|part| rows(part, Some(vec![7; 4_000].into()))))
         .expect("there is space");
     compact_all(&store);
-    (0..40).for_each(|part| store.write_sorted(&mut rows(part, None)).expect("there is space"));
+    (0..70).for_each(|part| store.write_sorted(&mut rows(part, None)).expect("there is space"));
     store.release_reserve();
     store.0.faults.capacity.store(used_bytes(&store.0) + (4 << 20), Relaxed);
     compact_all(&store);
