@@ -8,6 +8,11 @@ use flotilla_types::ByteSize;
 use serde::{Deserialize, Deserializer};
 use std::path::PathBuf;
 
+const CLUSTER: &str = "Cluster";
+const SECURITY: &str = "Security";
+const ADDRESSES: &str = "Behind a proxy or NAT";
+const CLIENTS: &str = "Compatibility with clients";
+const LOGS: &str = "Logs";
 const LIMITS: &str = "Limits of this process";
 
 /// Unchecked settings. The keys of the file are the names of the flags.
@@ -30,126 +35,142 @@ pub struct Settings {
     /// Address for Redis clients, such as 127.0.0.1:6380 [default: off].
     #[arg(long, value_name = "HOST:PORT", env = "FLOTILLA_RESP_ADDR")]
     pub resp_addr: Option<String>,
-    /// Whether Redis clients may use CLUSTER. With false, programs that detect a cluster see a
-    /// single Redis server [default: true].
-    #[arg(long, env = "FLOTILLA_RESP_CLUSTER", num_args = 0..=1, require_equals = true)]
-    #[arg(default_missing_value = "true", value_parser = BoolishValueParser::new())]
-    pub resp_cluster: Option<bool>,
     /// Address where Redis Sentinel clients ask for a live node, such as 127.0.0.1:26379. Needs
     /// --resp-addr [default: off].
     #[arg(long, value_name = "HOST:PORT", env = "FLOTILLA_SENTINEL_ADDR")]
     pub sentinel_addr: Option<String>,
-    /// The master name that Sentinel clients ask for [default: mymaster].
-    #[arg(long, value_name = "NAME", env = "FLOTILLA_SENTINEL_MASTER_NAME")]
-    pub sentinel_master_name: Option<String>,
-    /// Whether the Sentinel lists the other nodes as replicas. Turn it off if a proxy hides the
-    /// addresses of its clients [default: true].
-    #[arg(long, env = "FLOTILLA_SENTINEL_REPLICAS", num_args = 0..=1, require_equals = true)]
-    #[arg(default_missing_value = "true", value_parser = BoolishValueParser::new())]
-    pub sentinel_replicas: Option<bool>,
-    /// Address where others reach the HTTP API [default: --http-addr].
-    #[arg(long, value_name = "HOST:PORT", env = "FLOTILLA_ADVERTISE_HTTP")]
-    pub advertise_http: Option<String>,
-    /// Address where other nodes reach this one [default: --peer-addr].
-    #[arg(long, value_name = "HOST:PORT", env = "FLOTILLA_ADVERTISE_PEER")]
-    pub advertise_peer: Option<String>,
-    /// Address where Sentinel clients and cluster clients reach this node [default: --resp-addr].
-    #[arg(long, value_name = "HOST:PORT", env = "FLOTILLA_ADVERTISE_RESP")]
-    pub advertise_resp: Option<String>,
-    /// Address where clients reach this node's Sentinel [default: --sentinel-addr, with the host of
-    /// --advertise-resp if both listen on the same host].
-    #[arg(long, value_name = "HOST:PORT", env = "FLOTILLA_ADVERTISE_SENTINEL")]
-    pub advertise_sentinel: Option<String>,
-    /// Further names or addresses under which clients reach this node, such as that of a load
-    /// balancer. HTTP accepts them, and they enter the certificate of the HTTP, Redis and Sentinel
-    /// ports.
-    #[arg(long, value_name = "NAME,NAME", env = "FLOTILLA_HOST_NAMES", value_delimiter = ',')]
-    #[serde(deserialize_with = "list")]
-    pub host_names: Option<Vec<String>>,
-    /// The release whose HTTP API is served where two differ [default: 0.1 if that release created
-    /// the data directory, otherwise 0.2].
-    #[arg(long, value_enum, value_name = "RELEASE", env = "FLOTILLA_API")]
-    pub api: Option<Api>,
     /// Join an existing cluster through any of its nodes. Gives up after 60 s, except with
     /// --cluster-secret.
     #[arg(long, value_name = "URL,URL", env = "FLOTILLA_JOIN", value_delimiter = ',')]
     #[serde(deserialize_with = "list")]
     pub join: Option<Vec<String>>,
+    /// Token for --join, from `flotilla cluster join-token`. @FILE reads it from a file.
+    #[arg(long, value_name = "TOKEN", env = "FLOTILLA_JOIN_TOKEN", hide_env_values = true)]
+    pub join_token: Option<String>,
+    /// TOML file with any of these settings.
+    #[arg(long, value_name = "FILE.toml", env = "FLOTILLA_CONFIG")]
+    #[serde(skip)]
+    pub config: Option<PathBuf>,
+    /// Join as a new node and remove the dead node with the same name, or without --name the one at
+    /// this address.
+    #[arg(long, env = "FLOTILLA_REPLACE", num_args = 0..=1, require_equals = true)]
+    #[arg(default_missing_value = "true", value_parser = BoolishValueParser::new())]
+    #[arg(help_heading = CLUSTER)]
+    pub replace: Option<bool>,
+    /// Failure domain; the replicas of a shard are spread over zones.
+    #[arg(long, env = "FLOTILLA_ZONE", help_heading = CLUSTER)]
+    pub zone: Option<String>,
+    /// This node's share of replicas relative to other nodes [default: 100].
+    #[arg(long, value_name = "NUMBER", env = "FLOTILLA_WEIGHT", help_heading = CLUSTER)]
+    pub weight: Option<u32>,
+    /// Number of shards of a new cluster, and its minimum [default: 6].
+    #[arg(long, env = "FLOTILLA_SHARDS", help_heading = CLUSTER)]
+    pub shards: Option<u32>,
+    /// Replicas of each shard of a new cluster; later, use `cluster set-replicas` [default: 3].
+    #[arg(long, env = "FLOTILLA_REPLICAS", help_heading = CLUSTER)]
+    pub replicas: Option<u32>,
+    /// Replace the replicas of a node that is down for this long; 0s means never [default: 5m].
+    #[arg(long, value_name = "TIME", env = "FLOTILLA_REPLACE_AFTER", help_heading = CLUSTER)]
+    pub replace_after: Option<String>,
     /// Only the node with this name may create a cluster; all others need --join. For nodes that
     /// share their settings.
-    #[arg(long, value_name = "NAME", env = "FLOTILLA_FIRST_NODE")]
+    #[arg(long, value_name = "NAME", env = "FLOTILLA_FIRST_NODE", help_heading = CLUSTER)]
     pub first_node: Option<String>,
     /// Random text of at least 32 characters that all nodes share, or @FILE. It replaces
     /// --join-token. With --join, --first-node creates the cluster once all those nodes report
     /// that they have none.
     #[arg(long, value_name = "SECRET", env = "FLOTILLA_CLUSTER_SECRET", hide_env_values = true)]
+    #[arg(help_heading = CLUSTER)]
     pub cluster_secret: Option<String>,
-    /// Users of a new cluster, separated by commas. ROLE is admin, data or metrics. TOKEN is
-    /// ft_own_ and at least 40 random letters or digits, or @FILE.
-    #[arg(long, value_name = "NAME:ROLE:TOKEN", env = "FLOTILLA_FIRST_USERS")]
-    #[arg(hide_env_values = true, value_delimiter = ',', action = clap::ArgAction::Set)]
-    #[serde(deserialize_with = "list")]
-    pub first_users: Option<Vec<String>>,
     /// Allow connections without TLS on addresses other than loopback. They need no credentials
     /// either, unless you add --require-credentials. Only for trusted networks.
     #[arg(long, env = "FLOTILLA_INSECURE", num_args = 0..=1, require_equals = true)]
     #[arg(default_missing_value = "true", value_parser = BoolishValueParser::new())]
+    #[arg(help_heading = SECURITY)]
     pub insecure: Option<bool>,
-    /// Certificate of the HTTP, Redis and Sentinel ports, with its chain, as PEM. By default, the
-    /// cluster's own CA issues one.
-    #[arg(long, value_name = "FILE", env = "FLOTILLA_TLS_CERT", hide_env_values = true)]
-    pub tls_cert: Option<PathBuf>,
-    /// Private key of --tls-cert. Both files are read again when they change.
-    #[arg(long, value_name = "FILE", env = "FLOTILLA_TLS_KEY", hide_env_values = true)]
-    pub tls_key: Option<PathBuf>,
-    /// Lifetime of the certificates that the node issues. It renews them after two thirds of it
-    /// [default: 30d].
-    #[arg(long, value_name = "TIME", env = "FLOTILLA_CERTIFICATE_LIFETIME")]
-    pub certificate_lifetime: Option<String>,
     /// Refuse requests without credentials also on loopback and with --insecure. Create users with
     /// `flotilla user create`.
     #[arg(long, env = "FLOTILLA_REQUIRE_CREDENTIALS", num_args = 0..=1, require_equals = true)]
     #[arg(default_missing_value = "true", value_parser = BoolishValueParser::new())]
+    #[arg(help_heading = SECURITY)]
     pub require_credentials: Option<bool>,
+    /// Users of a new cluster, separated by commas. ROLE is admin, data or metrics. TOKEN is
+    /// ft_own_ and at least 40 random letters or digits, or @FILE.
+    #[arg(long, value_name = "NAME:ROLE:TOKEN", env = "FLOTILLA_FIRST_USERS")]
+    #[arg(hide_env_values = true, value_delimiter = ',', action = clap::ArgAction::Set)]
+    #[arg(help_heading = SECURITY)]
+    #[serde(deserialize_with = "list")]
+    pub first_users: Option<Vec<String>>,
+    /// Certificate of the HTTP, Redis and Sentinel ports, with its chain, as PEM. By default, the
+    /// cluster's own CA issues one.
+    #[arg(long, value_name = "FILE", env = "FLOTILLA_TLS_CERT", hide_env_values = true)]
+    #[arg(help_heading = SECURITY)]
+    pub tls_cert: Option<PathBuf>,
+    /// Private key of --tls-cert. Both files are read again when they change.
+    #[arg(long, value_name = "FILE", env = "FLOTILLA_TLS_KEY", hide_env_values = true)]
+    #[arg(help_heading = SECURITY)]
+    pub tls_key: Option<PathBuf>,
+    /// Lifetime of the certificates that the node issues. It renews them after two thirds of it
+    /// [default: 30d].
+    #[arg(long, value_name = "TIME", env = "FLOTILLA_CERTIFICATE_LIFETIME")]
+    #[arg(help_heading = SECURITY)]
+    pub certificate_lifetime: Option<String>,
     /// The users who may run Lua scripts through this node [default: all].
     #[arg(long, value_enum, value_name = "USERS", env = "FLOTILLA_SCRIPTS")]
+    #[arg(help_heading = SECURITY)]
     pub scripts: Option<Scripts>,
-    /// Token for --join, from `flotilla cluster join-token`. @FILE reads it from a file.
-    #[arg(long, value_name = "TOKEN", env = "FLOTILLA_JOIN_TOKEN", hide_env_values = true)]
-    pub join_token: Option<String>,
-    /// Join as a new node and remove the dead node with the same name, or without --name the one at
-    /// this address.
-    #[arg(long, env = "FLOTILLA_REPLACE", num_args = 0..=1, require_equals = true)]
+    /// Address where others reach the HTTP API [default: --http-addr].
+    #[arg(long, value_name = "HOST:PORT", env = "FLOTILLA_ADVERTISE_HTTP")]
+    #[arg(help_heading = ADDRESSES)]
+    pub advertise_http: Option<String>,
+    /// Address where other nodes reach this one [default: --peer-addr].
+    #[arg(long, value_name = "HOST:PORT", env = "FLOTILLA_ADVERTISE_PEER")]
+    #[arg(help_heading = ADDRESSES)]
+    pub advertise_peer: Option<String>,
+    /// Address where Sentinel clients and cluster clients reach this node [default: --resp-addr].
+    #[arg(long, value_name = "HOST:PORT", env = "FLOTILLA_ADVERTISE_RESP")]
+    #[arg(help_heading = ADDRESSES)]
+    pub advertise_resp: Option<String>,
+    /// Address where clients reach this node's Sentinel [default: --sentinel-addr, with the host of
+    /// --advertise-resp if both listen on the same host].
+    #[arg(long, value_name = "HOST:PORT", env = "FLOTILLA_ADVERTISE_SENTINEL")]
+    #[arg(help_heading = ADDRESSES)]
+    pub advertise_sentinel: Option<String>,
+    /// Further names or addresses under which clients reach this node, such as that of a load
+    /// balancer. HTTP accepts them, and they enter the certificate of the HTTP, Redis and Sentinel
+    /// ports.
+    #[arg(long, value_name = "NAME,NAME", env = "FLOTILLA_HOST_NAMES", value_delimiter = ',')]
+    #[arg(help_heading = ADDRESSES)]
+    #[serde(deserialize_with = "list")]
+    pub host_names: Option<Vec<String>>,
+    /// Whether Redis clients may use CLUSTER. With false, programs that detect a cluster see a
+    /// single Redis server [default: true].
+    #[arg(long, env = "FLOTILLA_RESP_CLUSTER", num_args = 0..=1, require_equals = true)]
     #[arg(default_missing_value = "true", value_parser = BoolishValueParser::new())]
-    pub replace: Option<bool>,
-    /// Number of shards of a new cluster, and its minimum [default: 6].
-    #[arg(long, env = "FLOTILLA_SHARDS")]
-    pub shards: Option<u32>,
-    /// Replicas of each shard of a new cluster; later, use `cluster set-replicas` [default: 3].
-    #[arg(long, env = "FLOTILLA_REPLICAS")]
-    pub replicas: Option<u32>,
-    /// Failure domain; the replicas of a shard are spread over zones.
-    #[arg(long, env = "FLOTILLA_ZONE")]
-    pub zone: Option<String>,
-    /// This node's share of replicas relative to other nodes [default: 100].
-    #[arg(long, value_name = "NUMBER", env = "FLOTILLA_WEIGHT")]
-    pub weight: Option<u32>,
-    /// Replace the replicas of a node that is down for this long; 0s means never [default: 5m].
-    #[arg(long, value_name = "TIME", env = "FLOTILLA_REPLACE_AFTER")]
-    pub replace_after: Option<String>,
-    /// TOML file with any of these settings.
-    #[arg(long, value_name = "FILE.toml", env = "FLOTILLA_CONFIG")]
-    #[serde(skip)]
-    pub config: Option<PathBuf>,
+    #[arg(help_heading = CLIENTS)]
+    pub resp_cluster: Option<bool>,
+    /// The master name that Sentinel clients ask for [default: mymaster].
+    #[arg(long, value_name = "NAME", env = "FLOTILLA_SENTINEL_MASTER_NAME", help_heading = CLIENTS)]
+    pub sentinel_master_name: Option<String>,
+    /// Whether the Sentinel lists the other nodes as replicas. Turn it off if a proxy hides the
+    /// addresses of its clients [default: true].
+    #[arg(long, env = "FLOTILLA_SENTINEL_REPLICAS", num_args = 0..=1, require_equals = true)]
+    #[arg(default_missing_value = "true", value_parser = BoolishValueParser::new())]
+    #[arg(help_heading = CLIENTS)]
+    pub sentinel_replicas: Option<bool>,
+    /// The release whose HTTP API is served where two differ [default: 0.1 if that release created
+    /// the data directory, otherwise 0.2].
+    #[arg(long, value_enum, value_name = "RELEASE", env = "FLOTILLA_API", help_heading = CLIENTS)]
+    pub api: Option<Api>,
     /// Log level: error, warn, info, debug, trace or off, optionally per module, such as
     /// info,flotilla_server::peer=debug [default: warn].
-    #[arg(long, value_name = "FILTER", env = "FLOTILLA_LOG_LEVEL")]
+    #[arg(long, value_name = "FILTER", env = "FLOTILLA_LOG_LEVEL", help_heading = LOGS)]
     pub log_level: Option<String>,
     /// Log format [default: text].
-    #[arg(long, value_enum, env = "FLOTILLA_LOG_FORMAT")]
+    #[arg(long, value_enum, env = "FLOTILLA_LOG_FORMAT", help_heading = LOGS)]
     pub log_format: Option<LogFormat>,
     /// File of the audit log; - means standard output [default: audit.log in the data directory].
-    #[arg(long, value_name = "FILE", env = "FLOTILLA_AUDIT_LOG")]
+    #[arg(long, value_name = "FILE", env = "FLOTILLA_AUDIT_LOG", help_heading = LOGS)]
     pub audit_log: Option<PathBuf>,
     /// Memory that the node divides among its caches and queues, at least 96MiB [default: 60% of
     /// the cgroup's limit, or 25% of the machine].

@@ -14,7 +14,7 @@ use flotilla_console::CommandError;
 use flotilla_console::output::warn;
 use std::process::ExitCode;
 
-/// A distributed key-value store that keeps serving while nodes fail.
+/// A key-value store for Redis and HTTP clients that keeps serving while nodes fail.
 #[derive(Debug, Parser)]
 #[command(name = "flotilla", version, max_term_width = 110, disable_help_subcommand = true)]
 struct Flotilla {

@@ -22,6 +22,8 @@ const state = {
   answeredAt: null,
   clockOffsetMs: 0, // how far the node's clock is ahead of the browser's
   failures: 0,
+  fullDatabases: [], // the numbers of those at their quota
+  sentinel: null, // the address of this node's Sentinel
   calls: null, // the counters of the executor, with their time
   shard: 0, // id of the selected shard
   traffic: new Map(), // the figures of the last five minutes by node name, with their time
@@ -174,6 +176,7 @@ async function loadMetrics() {
   showMemory(text);
   showCalls(text);
   showDatabases(text);
+  state.sentinel = text.match(/name="advertise-sentinel",value="([^"]*)"/)?.[1];
 }
 
 function showDatabases(text) {
@@ -186,14 +189,16 @@ function showDatabases(text) {
     const keys = `${one.keys.toLocaleString("en")} ${noun}${one.is_cache ? evicted : ""}`;
     const label = `${one.is_cache ? "cache" : "database"} ${db}: ${keys}`;
     const limit = one.max_bytes > 0 ? ` of ${formatBytes(one.max_bytes)}` : "";
-    const isFull = !one.is_cache && one.max_bytes > 0 && one.bytes >= one.max_bytes;
+    const isFull = state.fullDatabases.includes(db);
     const size = formatBytes(one.bytes) + limit + (isFull ? ", full" : "");
     const style = isFull ? { class: "warn" } : null;
     return make("div", null, make("dt", null, label), make("dd", style, size));
   };
   const entries = Object.entries(databases);
-  byId("databases").parentElement.hidden = entries.length === 0;
-  draw("databases", entries, () => entries.map(figure));
+  const isAtQuota = ([, one]) => !one.is_cache && one.max_bytes > 0 && one.bytes >= one.max_bytes;
+  state.fullDatabases = entries.filter(isAtQuota).map(([db]) => db);
+  const none = make("div", null, make("dt", null, "with keys or a limit"), make("dd", null, "–"));
+  draw("databases", entries, () => (entries.length > 0 ? entries.map(figure) : [none]));
 }
 
 const CALL_RATES = {
@@ -296,7 +301,9 @@ const HEALTH_LEVELS = {
 /** The parts of a message, with the commands between backticks as code. */
 const withCode = (text) => text.split("`").map((part, at) => (at % 2 === 1 ? make("code", null, part) : part));
 
-function showHealth({ level, summary, problems }) {
+function showHealth({ level, summary, problems: faults }) {
+  const describeFull = (db) => `database ${db} has reached its quota, and refuses new data`;
+  const problems = [...faults, ...state.fullDatabases.map(describeFull)];
   const { look, mark, name } = HEALTH_LEVELS[level];
   byId("health").className = `notice ${look}`;
   draw("health", [level, summary, problems], () => [
@@ -355,7 +362,8 @@ function nodeRow(node, hasOtherVersions) {
   const number = (value, format = formatRate) => make("td", { class: "number" }, known(value, format));
   const redis = node.resp ? `Redis ${node.resp}` : null;
   const notes = [state.here === node.name ? "this node" : null, state.cluster.control.leader === node.name ? "control leader" : null];
-  const lines = [nodeLink(node), redis, notes.filter(Boolean).join(" · "), node.verdict && `${node.verdict.kind}: ${node.verdict.cause}`];
+  const sentinel = state.here === node.name && state.sentinel && `Sentinel ${state.sentinel}`;
+  const lines = [nodeLink(node), redis, sentinel, notes.filter(Boolean).join(" · "), node.verdict && `${node.verdict.kind}: ${node.verdict.cause}`];
   return make("tr", { class: `node ${node.state}` },
     make("th", { scope: "row" },
       make("span", { class: `swatch ${colorOf(node.name)}`, "aria-hidden": "true" }), node.name, " ",

@@ -51,8 +51,25 @@ impl DoctorArgs {
         }
         print_line(&format!("{level:6}{check}: {}", printable::message(text)))?;
         match fix {
-            Some(fix) => print_line(&format!("      fix: {}", printable::message(fix))),
+            Some(fix) => print_line(&format!("      fix: {}", lay_out(&printable::message(fix)))),
             None => Ok(()),
         }
     }
+}
+
+/// Gives each of several cases a line, and each of their commands too.
+fn lay_out(fix: &str) -> String {
+    if fix.matches("; if ").count() < 2 {
+        return fix.to_owned();
+    }
+    let mut lines = Vec::new();
+    for (at, part) in fix.split('`').enumerate() {
+        if at % 2 == 1 {
+            lines.push(format!("  `{part}`"));
+        } else {
+            let cases = part.split("; ").map(|case| case.trim_matches([' ', ',']).to_owned());
+            lines.extend(cases.filter(|case| !case.is_empty()));
+        }
+    }
+    lines.join("\n           ")
 }

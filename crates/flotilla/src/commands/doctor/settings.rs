@@ -190,8 +190,11 @@ pub(super) fn replacement(name: &str, facts: &Facts) -> Option<String> {
         let command = format!("{command} --join-token TOKEN");
         format!("get a TOKEN with `flotilla cluster join-token`, and run `{command}`")
     };
+    // On a shared host, the port of another node does not tell that of the lost one.
+    let lacks_sentinel = !has_sentinel && lost.resp.is_some() && model.setting(SENTINEL).is_some();
+    let missing = if lacks_sentinel { "its --sentinel-addr and " } else { "" };
     Some(format!(
-        "{steps} on its machine, with an empty data directory (for a service, or a node with \
-         further settings, add the name and the flags for joining to those instead)"
+        "{steps} on its machine, with {missing}an empty data directory (for a service, or a node \
+         with further settings, add the name and the flags for joining to those instead)"
     ))
 }

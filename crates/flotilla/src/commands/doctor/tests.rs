@@ -462,3 +462,16 @@ fn zone_that_the_cluster_cannot_lose_is_a_warning() {
     let warnings = super::findings::warnings(&facts);
     assert_eq!(warnings[0].text, "the loss of zone a would stop shards or the control group");
 }
+
+#[test]
+fn advice_for_a_lost_node_has_one_case_in_each_line_and_names_its_sentinel() {
+    let mut facts = healthy();
+    facts.status.nodes[2].resp = Some("127.0.0.1:6382".to_owned());
+    let setting = r#"flotilla_setting_info{name="advertise-sentinel",value="127.0.0.1:26379"}"#;
+    facts.node("n1").metrics.insert(setting.to_owned(), 1.0);
+    let steps = super::settings::replacement("n3", &facts).expect("a command");
+    assert!(steps.contains("with its --sentinel-addr"), "{steps}");
+    let text = super::lay_out("start it; if lost, run `a; b` there; if gone, run `c`");
+    let lines = ["start it", "if lost, run", "`a; b`", "there", "if gone, run", "`c`"];
+    assert_eq!(Vec::from_iter(text.lines().map(str::trim)), lines);
+}
