@@ -4,7 +4,7 @@ use serde::Deserialize;
 use std::fmt;
 use std::str::FromStr;
 
-/// In files and flags: `"64MiB"`, `"512KiB"`, `"100"`.
+/// In files and flags: `"64MiB"`, `"1.5gib"`, `"100"`, or as in Kubernetes, `"2Gi"` and `"500M"`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Deserialize)]
 #[serde(try_from = "String")]
 pub struct ByteSize(pub u64);
@@ -15,24 +15,34 @@ impl FromStr for ByteSize {
     type Err = String;
 
     fn from_str(text: &str) -> Result<ByteSize, String> {
-        let invalid = || {
+        let number = text.trim().trim_end_matches(|c: char| c.is_ascii_alphabetic());
+        let unit = &text.trim()[number.len()..];
+        factor_of(unit).and_then(|factor| multiply(number.trim(), factor)).map(ByteSize).ok_or_else(|| {
             format!(
-                "invalid size {text:?}: expected a whole number with B, KiB, MiB or GiB, such as \
-                 64MiB"
+                "invalid size {text:?}: expected a number with B, KiB, MiB, GiB or TiB, such as \
+                 64MiB or 1.5GiB"
             )
-        };
-        let (digits, factor) = UNITS
-            .iter()
-            .find_map(|(unit, factor)| Some((text.strip_suffix(unit)?, *factor)))
-            .unwrap_or((text, 1));
-        digits
-            .trim()
-            .parse::<u64>()
-            .ok()
-            .and_then(|n| n.checked_mul(factor))
-            .map(ByteSize)
-            .ok_or_else(invalid)
+        })
     }
+}
+
+/// `GB` is refused, because it is a power of two in Redis, and a power of ten elsewhere.
+fn factor_of(unit: &str) -> Option<u64> {
+    let lower = unit.to_ascii_lowercase();
+    let binary = ["", "ki", "mi", "gi", "ti", "pi"]
+        .iter()
+        .position(|name| *name == lower.strip_suffix('b').unwrap_or(&lower));
+    let decimal = ["", "k", "M", "G", "T", "P"].iter().position(|name| *name == unit);
+    binary.map(|power| 1 << (10 * power)).or(decimal.map(|power| 1_000_u64.pow(power as u32)))
+}
+
+/// Rounds down to whole bytes. A fraction without a unit is probably a mistake.
+fn multiply(number: &str, factor: u64) -> Option<u64> {
+    let (whole, fraction) = number.split_once('.').filter(|_| factor > 1).unwrap_or((number, "0"));
+    let numerator: u64 = fraction.parse().ok().filter(|_| !fraction.starts_with('+'))?;
+    let denominator = 10_u128.checked_pow(fraction.len().try_into().ok()?)?;
+    let part = u128::from(numerator) * u128::from(factor) / denominator;
+    whole.parse::<u64>().ok()?.checked_mul(factor)?.checked_add(part as u64)
 }
 
 impl TryFrom<String> for ByteSize {
@@ -65,6 +75,23 @@ mod tests {
             assert_eq!(text.parse::<ByteSize>(), Ok(ByteSize(bytes)));
             assert_eq!(ByteSize(bytes).to_string(), text);
         }
-        assert!("64MB".parse::<ByteSize>().is_err() && "".parse::<ByteSize>().is_err());
+    }
+
+    #[test]
+    fn each_form_with_one_meaning_is_accepted() {
+        for (text, bytes) in [
+            ("1.5GiB", 3 << 29),
+            ("1TiB", 1 << 40),
+            (" 2 gib\n", 2 << 30),
+            ("2Gi", 2 << 30),
+            ("0.05KiB", 51),
+            ("500M", 500_000_000),
+            ("+18446744073709551615", u64::MAX),
+        ] {
+            assert_eq!(text.parse(), Ok(ByteSize(bytes)), "{text}");
+        }
+        for text in ["", "64MB", "500m", "1.5", "1,5GiB", "1.+5GiB", "-1MiB", "GiB", "99999PiB"] {
+            assert!(text.parse::<ByteSize>().is_err(), "{text}");
+        }
     }
 }
