@@ -236,6 +236,19 @@ groups:
             At its quota, it refuses new data. Delete data, or raise the quota
             (docs/guides/cache-beside-queue.md, "Quotas").
 
+      - alert: FlotillaCacheShrinks
+        expr: >-
+          min by (job, db) (flotilla_database_allowed_bytes / (flotilla_database_max_bytes > 0)
+          and flotilla_database_bytes > 0.8 * flotilla_database_allowed_bytes) < 0.9
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: Cache {{ $labels.db }} may use only {{ $value | humanizePercentage }} of its limit
+          description: >-
+            A disk lacks the space for it, so it evicts early. Free space, or lower the limit
+            (docs/guides/cache-beside-queue.md, "What a cache costs").
+
       - alert: FlotillaDiskFullSoon
         expr: >-
           predict_linear(flotilla_disk_free_bytes[6h], 86400) < 268435456

@@ -247,3 +247,18 @@ tests:
         eval_time: 5m
         exp_samples:
           - { labels: '{db="2"}', value: 1 }
+
+  - name: a cache raises an alert once a disk makes it evict early
+    interval: 1m
+    input_series:
+      - { series: 'flotilla_database_bytes{job="flotilla", db="1"}', values: 49+0x9 }
+      - { series: 'flotilla_database_allowed_bytes{job="flotilla", db="1"}', values: 50+0x9 }
+      - { series: 'flotilla_database_max_bytes{job="flotilla", db="1"}', values: 100+0x9 }
+      - { series: 'flotilla_database_bytes{job="flotilla", db="2"}', values: 5+0x9 }
+      - { series: 'flotilla_database_allowed_bytes{job="flotilla", db="2"}', values: 50+0x9 }
+      - { series: 'flotilla_database_max_bytes{job="flotilla", db="2"}', values: 100+0x9 }
+    promql_expr_test:
+      - expr: count by (db) (ALERTS{alertname="FlotillaCacheShrinks", alertstate="firing"})
+        eval_time: 5m
+        exp_samples:
+          - { labels: '{db="1"}', value: 1 }

@@ -124,7 +124,7 @@ pub(crate) fn format_time(Timestamp(ms): Timestamp) -> String {
 }
 
 pub(crate) fn point_json(point: &Point) -> Value {
-    json!({"file": point.file, "restore_point_ms": point.time.0, "keys": point.keys})
+    json!({"file": point.file, "restore_point_ms": point.time.0, "keys": point.keys, "keys_by_database": point.keys_by_database})
 }
 
 pub(crate) fn point_event(point: &Point) -> String {

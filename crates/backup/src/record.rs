@@ -19,20 +19,23 @@ pub(crate) const STATUS_PATH: &str = "/v1/cluster?consistency=stale";
 /// Notices the end of an upgrade.
 #[derive(Default)]
 pub(crate) struct Level {
-    has_names: Cell<bool>,
+    highest: Cell<u32>,
 }
 
 impl Level {
-    /// Whether the cluster is known to have `Feature::NamedArchives`.
-    pub(crate) async fn has_names(&self, nodes: &Failover) -> bool {
-        if !self.has_names.get()
+    /// Whether the cluster is known to have the feature.
+    pub(crate) async fn allows(&self, feature: Feature, nodes: &Failover) -> bool {
+        if !feature.is_allowed_at(self.highest.get())
             && let Ok(response) = nodes.send_once(&Request::new(Method::GET, STATUS_PATH)).await
             && let Ok(status) = ClusterStatus::from_json(&response.body)
-            && Feature::NamedArchives.is_allowed_at(status.format_level)
         {
-            self.has_names.set(true);
+            self.highest.update(|highest| highest.max(status.format_level));
         }
-        self.has_names.get()
+        feature.is_allowed_at(self.highest.get())
+    }
+
+    pub(crate) async fn has_names(&self, nodes: &Failover) -> bool {
+        self.allows(Feature::NamedArchives, nodes).await
     }
 }
 

@@ -1,6 +1,7 @@
 //! The users and the limits of databases, which each file of an archive's log ends with.
 
 use anyhow::Context;
+use flotilla_protocol::counts::DatabaseCounts;
 use flotilla_protocol::databases::DatabaseStatus;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
@@ -12,6 +13,9 @@ pub(crate) const DATABASES_PATH: &str = "/v1/databases";
 pub(crate) struct Settings {
     pub(crate) users: Vec<Map<String, Value>>,
     pub(crate) databases: Vec<StoredLimit>,
+    /// From the same response as the limits.
+    #[serde(skip)]
+    pub(crate) listed_keys: DatabaseCounts,
 }
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
@@ -31,6 +35,9 @@ impl Settings {
 
     pub(crate) fn set_databases(&mut self, response: &[u8]) {
         let Ok(all) = serde_json::from_slice::<Vec<DatabaseStatus>>(response) else { return };
+        self.listed_keys = std::array::from_fn(|db| {
+            all.iter().find(|one| usize::from(one.db) == db).map_or(0, |one| one.keys)
+        });
         self.databases = all
             .iter()
             .filter_map(|one| {
@@ -53,7 +60,7 @@ impl Settings {
         let settings = if json.starts_with(b"{") {
             serde_json::from_slice(json)
         } else {
-            serde_json::from_slice(json).map(|users| Settings { users, databases: Vec::new() })
+            serde_json::from_slice(json).map(|users| Settings { users, ..Settings::default() })
         };
         settings.context("the archive has invalid users")
     }

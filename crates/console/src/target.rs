@@ -82,13 +82,16 @@ impl Database {
 }
 
 impl Target {
-    /// For a command that loads keys into this database, or into any. It does not wait long, and
-    /// leaves errors to that command.
-    pub async fn warn_about_caches(&self, database: Option<Space>) {
+    /// The sizes and limits, for a hint. It does not wait long, and is empty after an error.
+    pub async fn databases(&self) -> Vec<DatabaseStatus> {
         let client = self.client().with_timeout(self.timeout.min(Duration::from_secs(2)));
         let body = client.get("/v1/databases").await.unwrap_or_default();
-        let all: Vec<DatabaseStatus> = serde_json::from_slice(&body).unwrap_or_default();
-        for DatabaseStatus { db, cache, .. } in all {
+        serde_json::from_slice(&body).unwrap_or_default()
+    }
+
+    /// For a command that loads keys into this database, or into any.
+    pub async fn warn_about_caches(&self, database: Option<Space>) {
+        for DatabaseStatus { db, cache, .. } in self.databases().await {
             if cache && database.is_none_or(|one| one.number() == db) {
                 crate::output::warn(format!(
                     "database {db} is a cache, and may evict keys that are loaded into it: \

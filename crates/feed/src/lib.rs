@@ -49,7 +49,10 @@ pub enum FeedError {
     Expired,
     #[error("{0}")]
     NotEmpty(&'static str),
-    #[error("this backup was already restored here: to restore it again, first run FLUSHALL")]
+    #[error(
+        "this backup was already restored here: to get back one database, use `flotilla export \
+         --from BACKUP --db N` and `flotilla import`; to restore all again, first run FLUSHALL"
+    )]
     AlreadyRestored,
     /// Trying again will not help.
     #[error("{0}")]

@@ -71,6 +71,8 @@ pub struct RequestPermit {
     is_large: bool,
     is_long_lived: bool,
     overdraft: Option<Overdraft>,
+    /// The permit of the request, if this is that of one attempt.
+    _whole: Option<Arc<RequestPermit>>,
 }
 
 #[derive(Debug)]
@@ -172,6 +174,7 @@ impl Requests {
             is_large: false,
             is_long_lived: false,
             overdraft: None,
+            _whole: None,
         };
         if self.count() > self.count_max {
             drop(permit);
@@ -329,6 +332,18 @@ impl RequestPermit {
         part.space = self.space.as_mut().map(|space| space.split(bytes));
         self.update_overdraft();
         Ok(part)
+    }
+
+    /// For a request that may be sent again. Its bytes count until its last attempt has ended.
+    pub(crate) fn for_attempt(self: &Arc<Self>) -> RequestPermit {
+        RequestPermit {
+            requests: Arc::clone(&self.requests),
+            space: None,
+            is_large: false,
+            is_long_lived: false,
+            overdraft: None,
+            _whole: Some(Arc::clone(self)),
+        }
     }
 
     fn try_overdraft(&mut self) -> bool {

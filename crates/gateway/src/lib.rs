@@ -10,6 +10,7 @@
 //! |---|---|
 //! | [`requests`], `typed` | the operations of one request; how their replies are awaited |
 //! | [`ranges`] | the operations of many requests: lists, counts and deletes keys |
+//! | `quota` | lets a write that adds no bytes pass a full quota |
 //! | `recipients` | ties the requests of a task to its client |
 //! | `retry` | repeats an operation, and follows slots that have moved |
 //! | `admission`, `unread_replies` | limit the requests of clients, and their replies |
@@ -19,6 +20,7 @@
 mod admission;
 mod database_lanes;
 mod pool_queue;
+mod quota;
 pub mod ranges;
 mod recipients;
 pub mod requests;

@@ -1,7 +1,7 @@
 //! A request that knows the type of its result, and the future of that result.
 
-use crate::{Gateway, Pending, RequestPermit};
-use flotilla_protocol::call::Privileges;
+use crate::{Gateway, Pending, RequestPermit, quota};
+use flotilla_protocol::call::{Privileges, Relief};
 use flotilla_protocol::request::{Failure, Reply, Request};
 use flotilla_types::Outcome;
 use std::pin::Pin;
@@ -74,6 +74,34 @@ impl<T> TypedRequest<T> {
         let may_write = self.request.may_change_something();
         let reply = node.send_admitted(self.request, permit, timeout);
         PendingResult { reply, decode: self.decode, may_write }
+    }
+
+    /// Only a write or a transaction gets it. Other requests stay as they are.
+    #[inline]
+    pub fn with_relief(self, relief: Relief) -> TypedRequest<T> {
+        if relief != Relief::None && self.request.has_mutation(|_| true) {
+            TypedRequest { request: quota::with_relief(self.request, relief), ..self }
+        } else {
+            self
+        }
+    }
+
+    /// Sends the request of a client. A full quota refuses it only if it adds bytes.
+    #[inline]
+    pub fn send_by_effect(
+        self,
+        node: Rc<dyn Gateway>,
+        permit: Option<RequestPermit>,
+        timeout: Duration,
+    ) -> PendingResult<T> {
+        if quota::may_refuse(&*node, &self.request) {
+            let reply = PendingReply::boxed(quota::send(node, self.request, permit, timeout));
+            return PendingResult { reply, decode: self.decode, may_write: true };
+        }
+        match permit {
+            Some(permit) => self.send_admitted(&*node, permit, timeout),
+            None => self.send(&*node, timeout),
+        }
     }
 }
 

@@ -74,7 +74,7 @@ pub struct Options {
     /// Size of all keys and values. The default is four times `--memory-mib` (`cold`), or ten times
     /// (`backup-memory`). For `large-commands`, the size of each large section, by default 320.
     /// For `catch-up`, the data that is missed or copied, by default 100. For `cache`, its
-    /// limit, with the same default; for `soak`, 16.
+    /// limit, with the same default; for `soak`, 16. For `size`, the data of three nodes, 3,072.
     #[arg(long)]
     pub data_mib: Option<u64>,
     /// Length of keys (`cold`, `many-keys`).
@@ -135,7 +135,7 @@ pub struct Options {
     /// Size of the values of `--ballast-keys` and `--load-mib`.
     #[arg(long, default_value_t = 4 << 10)]
     pub ballast_value_bytes: usize,
-    /// Data written while nodes join and leave, or into the cache (`cache`).
+    /// Data written while nodes join and leave, into the cache (`cache`), or to one node (`size`).
     #[arg(long, default_value_t = 0)]
     pub load_mib: u64,
     /// Limit of each node for data of moves, splits and merges. 0: no limit.

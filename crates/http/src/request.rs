@@ -15,6 +15,7 @@ use flotilla_api::http::{Query, decode_key_in, parse_if_match, parse_if_none_mat
 use flotilla_api::{ErrorCode, Problem};
 use flotilla_gateway::{Gateway, PendingResult, RequestPermit, TypedRequest};
 use flotilla_protocol::access::TokenHash;
+use flotilla_protocol::call::Relief;
 use flotilla_protocol::recipient::Recipient;
 use flotilla_types::{Condition, Feature, Key, Permit, RequestId, Space};
 use hyper::Method;
@@ -142,7 +143,15 @@ impl<'a> HttpRequest<'a> {
     pub(super) fn submit<T>(&self, request: TypedRequest<T>) -> Result<PendingResult<T>, Problem> {
         let permit = self.permit()?;
         let time_left = self.time_left()?;
-        Ok(request.send_admitted(&*self.gateway(), permit, time_left))
+        Ok(request.with_relief(self.relief()).send_by_effect(
+            self.gateway(),
+            Some(permit),
+            time_left,
+        ))
+    }
+
+    pub(super) fn relief(&self) -> Relief {
+        self.caller.as_ref().map_or(Relief::None, |caller| Relief::of_user(&caller.rights))
     }
 
     /// The permit of the request, from its body if it has one.

@@ -4,7 +4,7 @@
 use crate::recipient::Recipient;
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
-use flotilla_types::{Instant, Key, NodeId, Version, WriteTicket};
+use flotilla_types::{Instant, Key, NodeId, Rights, Version, WriteTicket};
 use std::time::Duration;
 
 /// A reservation ends this long, plus some round trips, after its grant or its last renewal.
@@ -145,6 +145,14 @@ pub enum Relief {
     Removal,
     /// It adds no bytes, or records what it has removed. It passes only a quota.
     Drain,
+    /// Its user may exceed a quota, up to a higher mark. Needs `Feature::BeyondQuotas`.
+    Worker,
+}
+
+impl Relief {
+    pub fn of_user(rights: &Rights) -> Relief {
+        if rights.is_beyond_quota { Relief::Worker } else { Relief::None }
+    }
 }
 
 impl Privileges {

@@ -5,7 +5,7 @@
 
 use crate::counts::DatabaseCounts;
 use borsh::{BorshDeserialize, BorshSerialize};
-use flotilla_types::{GroupId, IdMap, Key, Space, Version};
+use flotilla_types::{ByteSize, GroupId, IdMap, Key, Space, Version};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -112,6 +112,27 @@ pub struct Allowance {
     pub is_full: bool,
 }
 
+/// What the writers of a cache wait for. Of several causes, the last one here is reported.
+#[derive(
+    Clone,
+    Copy,
+    Debug,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    BorshSerialize,
+    BorshDeserialize,
+    Serialize,
+    Deserialize,
+)]
+#[serde(rename_all = "lowercase")]
+pub enum WaitCause {
+    Eviction,
+    Disk,
+    Backup,
+}
+
 /// An element of `GET /v1/databases`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DatabaseStatus {
@@ -127,6 +148,19 @@ pub struct DatabaseStatus {
     /// See [`Total::bytes_allowed`].
     pub bytes_allowed: Option<u64>,
     pub evicted_keys: u64,
+    /// Set if writers have waited in the last seconds.
+    #[serde(default)]
+    pub writers_wait_for: Option<WaitCause>,
+}
+
+impl WaitCause {
+    pub fn describe(self) -> &'static str {
+        match self {
+            WaitCause::Eviction => "evictions",
+            WaitCause::Disk => "disk space",
+            WaitCause::Backup => "a slow backup",
+        }
+    }
 }
 
 impl Limit {
@@ -134,6 +168,13 @@ impl Limit {
     pub const BYTES_MIN: u64 = 1 << 20;
     /// JSON parsers read smaller numbers exactly.
     pub const BYTES_MAX: u64 = 1 << 50;
+    /// Even at a small quota, workers need room for their registrations and a few large jobs.
+    const WORKER_BYTES_MIN: u64 = 16 << 20;
+
+    /// The size at which a quota also refuses the users who may exceed it.
+    pub fn worker_bytes_max(self) -> u64 {
+        self.bytes_max + (self.bytes_max / 4).max(Limit::WORKER_BYTES_MIN)
+    }
 }
 
 impl Tally {
@@ -151,8 +192,22 @@ impl DatabaseStep {
 }
 
 impl DatabaseStatus {
+    /// Whether it has reached a quota.
+    pub fn is_full(&self) -> bool {
+        !self.cache && self.bytes_max.is_some_and(|quota| self.bytes >= quota)
+    }
+
     pub fn limit(&self) -> Option<Limit> {
         self.bytes_max.map(|bytes_max| Limit { bytes_max, is_cache: self.cache })
+    }
+}
+
+/// Such as "cache of 2GiB".
+pub fn describe_limit(limit: Option<Limit>) -> String {
+    match limit {
+        None => "no limit".to_owned(),
+        Some(Limit { bytes_max, is_cache: true }) => format!("cache of {}", ByteSize(bytes_max)),
+        Some(Limit { bytes_max, is_cache: false }) => format!("quota of {}", ByteSize(bytes_max)),
     }
 }
 

@@ -6,14 +6,14 @@ use super::call::Question;
 use super::request::{Failure, Reply, Request};
 use super::scan::{ScanItem, ScanPart, ScanRequest};
 use super::transaction::TransactionId;
-use crate::databases::{Allowances, Total};
+use crate::databases::{Allowances, Total, WaitCause};
 use crate::heartbeat::Heartbeat;
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::{Bytes, BytesMut};
 use flotilla_consensus::{Message, MessageKind, ReadConfirm, ReadConfirmed, Standing};
 use flotilla_types::wire::{DecodeError, Reader, Write};
 use flotilla_types::{
-    GroupId, Instant, LogIndex, NodeId, ReplicaId, Slots, Term, Timestamp, WriteTicket,
+    GroupId, Instant, LogIndex, NodeId, ReplicaId, Slots, Space, Term, Timestamp, WriteTicket,
 };
 
 /// Precedes the ticket of a forwarded request. No request has this kind.
@@ -188,6 +188,8 @@ pub enum PeerMessage {
     /// The clients of the forwarded calls with these ids have given up. The ids are sorted. Needs
     /// `Feature::Departures`.
     GaveUp(Vec<u64>),
+    /// Writers of this cache wait at the sender. Needs `Feature::BrakeReports`.
+    WritersWait(Space, WaitCause),
 }
 
 /// The first message on a link. Partners also get it with a heartbeat if the log has grown.
@@ -367,6 +369,7 @@ impl PeerMessage {
             | PeerMessage::Heartbeat(_)
             | PeerMessage::NeededEntries(_)
             | PeerMessage::Allowances(_)
+            | PeerMessage::WritersWait(..)
             | PeerMessage::ClusterTime { .. }
             | PeerMessage::Unreachable(_)
             | PeerMessage::LogEnds(_)
@@ -545,6 +548,7 @@ impl PeerMessage {
             PeerMessage::NeededEntries(groups) => out.write_value(&(42u8, groups)),
             PeerMessage::Allowances(allowances) => out.write_value(&(43u8, allowances)),
             PeerMessage::GaveUp(ids) => out.write_value(&(44u8, ids)),
+            PeerMessage::WritersWait(cache, cause) => out.write_value(&(45u8, cache, cause)),
         }
     }
 
@@ -657,6 +661,7 @@ impl PeerMessage {
             42 => PeerMessage::NeededEntries(r.value("needed entries")?),
             43 => PeerMessage::Allowances(r.value("allowances")?),
             44 => PeerMessage::GaveUp(r.value("ids of calls")?),
+            45 => PeerMessage::WritersWait(r.value("cache")?, r.value("cause")?),
             other => return Err(DecodeError::Invalid("message kind", u64::from(other))),
         })
     }
@@ -762,6 +767,10 @@ mod tests {
         let bytes = b"\x02\x01\0\0\0\0\0\0\0\x02\0\0\0\x03\0\0\0\0\0\0\0\0\0\0\0\0\
                       \x11\x04\0\0\0\0\0\0\0\x05\x06";
         assert_encoding(&PeerMessage::Forward(forward), bytes);
+        assert_encoding(
+            &PeerMessage::WritersWait(Space::DEFAULT, WaitCause::Backup),
+            b"\x2d\0\x02",
+        );
         assert_encoding(&PeerMessage::GaveUp(vec![7]), b"\x2c\x01\0\0\0\x07\0\0\0\0\0\0\0");
     }
 }

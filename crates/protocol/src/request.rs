@@ -54,7 +54,7 @@ pub enum Request {
     Pause(u32),
     Call(Box<RoutedCall>),
     Ask(Question),
-    /// A transaction or a step that holds privileges.
+    /// A transaction or a step that holds privileges; with `Feature::BeyondQuotas` also a write.
     Privileged(Privileges, Box<Request>),
     /// Linearizable reads of at least one key, each at its own moment. Needs `Feature::GetBatches`.
     GetBatch(GroupId, Arc<[Key]>),
@@ -105,12 +105,16 @@ pub enum Reply {
 }
 
 impl Request {
-    /// Adds privileges to a transaction or a step, if there are any.
+    /// Adds privileges to a write, a transaction or a step, if there are any.
     pub fn with_privileges(self, privileges: Privileges) -> Request {
         if privileges == Privileges::default() {
             return self;
         }
         Request::Privileged(privileges, Box::new(self))
+    }
+
+    pub fn without_privileges(&self) -> &Request {
+        if let Request::Privileged(_, request) = self { request } else { self }
     }
 
     /// Large requests may use only half of each byte limit, so that they do not block small ones.
@@ -138,7 +142,7 @@ impl Request {
     /// The key of a read or a write.
     #[inline]
     pub fn key(&self) -> Option<&Key> {
-        match self {
+        match self.without_privileges() {
             Request::Get { key }
             | Request::GetStale { key }
             | Request::Write(Mutation { key, .. }) => Some(key),
@@ -263,8 +267,14 @@ impl Request {
         own.iter().chain(self.transaction().into_iter().flat_map(Transaction::keys))
     }
 
+    pub fn mutations(&self) -> impl Iterator<Item = &Mutation> {
+        let own =
+            if let Request::Write(one) = self.without_privileges() { Some(one) } else { None };
+        own.into_iter().chain(self.transaction().into_iter().flat_map(Transaction::mutations))
+    }
+
     pub fn has_mutation(&self, matches: impl Fn(&Mutation) -> bool) -> bool {
-        match self {
+        match self.without_privileges() {
             Request::Write(mutation) => matches(mutation),
             _ => self.transaction().is_some_and(|transaction| transaction.mutations().any(matches)),
         }
@@ -373,9 +383,9 @@ impl Request {
         match r.u8("request kind")? {
             14 => {
                 let privileges = r.value("privileges")?;
-                // Only transactions and steps follow, so decoding cannot recurse.
+                // Only writes, transactions and steps follow, so decoding cannot recurse.
                 match r.u8("request kind")? {
-                    kind @ (8 | 9) => {
+                    kind @ (3 | 8 | 9) => {
                         Ok(Request::decode_kind(kind, r)?.with_privileges(privileges))
                     }
                     other => Err(DecodeError::Invalid("kind of commit", u64::from(other))),

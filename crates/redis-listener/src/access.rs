@@ -201,7 +201,7 @@ impl User for Access<'_> {
         Err(self.refuse(audited, 403, error))
     }
 
-    fn audit(&self, command: &str, status: u16) {
+    fn audit_with(&self, command: &str, detail: Option<String>, status: u16) {
         if let Some(audit) = &self.server.options.audit {
             let line = AuditLine {
                 at_ms: self.server.node.clock().now().wall.0,
@@ -209,7 +209,7 @@ impl User for Access<'_> {
                 address: Some(self.address),
                 method: "REDIS".to_owned(),
                 path: command.to_owned(),
-                detail: None,
+                detail,
                 status,
                 repeated: 0,
             };

@@ -7,13 +7,10 @@ use crate::operator::Listed;
 use flotilla_api::redis::Value;
 use flotilla_commands::ServerCommand;
 use flotilla_redis::info_text::host_and_port;
+use flotilla_redis::known_clients::Need;
 use flotilla_redis::sentinel::{Expectation, Role, Sentinel};
 use flotilla_types::Instant;
 use std::net::IpAddr;
-
-/// StackExchange.Redis reads this key in its greeting, unless it uses Sentinels.
-const TIE_BREAKER: &str = "__Booksleeve_TieBreak";
-const GREETING_BYTES_MAX: usize = 512;
 
 /// What a client knows that must have only one master. It reads the role when it connects.
 #[derive(Default)]
@@ -27,16 +24,9 @@ pub(crate) struct KnownRole {
 pub(crate) enum Greeting {
     #[default]
     Other,
-    StackExchange,
+    OneMaster,
     /// It uses no Sentinel.
-    DirectStackExchange,
-}
-
-pub(crate) fn has_tie_breaker(bytes: &[u8]) -> bool {
-    bytes
-        .windows(TIE_BREAKER.len())
-        .take(GREETING_BYTES_MAX)
-        .any(|part| part == TIE_BREAKER.as_bytes())
+    DirectOneMaster,
 }
 
 impl KnownRole {
@@ -53,7 +43,8 @@ impl KnownRole {
         if self.is_referred { sentinel.role_for(client, now) } else { Role::Master }
     }
 
-    /// If so, its connection must end, as after a failover of Redis.
+    /// Whether the node's role has changed since this client read it. The caller then closes the
+    /// connection, as Redis does after a failover.
     pub(crate) fn is_outdated(
         &mut self,
         client: IpAddr,
@@ -79,8 +70,7 @@ pub(crate) async fn role_in(
         ServerCommand::Info(sections) => sections.is_empty() || !library.is_empty(),
         _ => return Role::Master,
     };
-    // These check once, in their greeting. Later questions are those of the application.
-    let has_checked = ["ioredis", "iovalkey"].iter().any(|name| library.starts_with(name))
+    let has_checked = Need::RoleOnlyInGreeting.applies_to(&library)
         && std::mem::replace(&mut listed.details().has_asked_for_role, true);
     let expects_replicas = may_check_replica
         && !has_checked

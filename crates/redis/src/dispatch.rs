@@ -8,6 +8,7 @@ use flotilla_commands::{
     Blocking, Command, ConnectionCommand, Flags, Invocation, KeyspaceCommand, Parsed, Plan,
     PubSubCommand, TrackingCommand,
 };
+use flotilla_protocol::call::Relief;
 use flotilla_types::{Feature, Transaction, planted_bug};
 use std::pin::pin;
 use std::rc::Rc;
@@ -89,6 +90,7 @@ impl Session<'_> {
             self.multi.note_failed_watch();
         }
         self.user.check_rights(command.name, command, words, &parsed, database)?;
+        self.relief = self.user.rights().map_or(Relief::None, Relief::of_user);
         self.check_format_level(command, &parsed)?;
         if self.protocol == Protocol::Resp2 && !self.subscriptions.is_empty() {
             parsed = pubsub::restrict(command, words, parsed)?;
@@ -206,10 +208,10 @@ impl Session<'_> {
         let began = self.service.node.now();
         let reply = match parsed {
             Parsed::Keys(Plan { operations, shape }) => service
-                .transact(Transaction::of(operations))
+                .transact(Transaction::of(operations), self.relief)
                 .await
                 .map(|result| service.reply(shape, &result.results)),
-            Parsed::SetIfAbsent(puts) => set_if_absent(puts, service).await,
+            Parsed::SetIfAbsent(puts) => set_if_absent(puts, self.relief, service).await,
             Parsed::Watch(heads) => self
                 .multi
                 .watch(heads, service)
@@ -218,15 +220,22 @@ impl Session<'_> {
             Parsed::Keyspace(call) => {
                 let is_flush =
                     matches!(call, KeyspaceCommand::FlushAll | KeyspaceCommand::FlushDatabase);
+                let database =
+                    matches!(call, KeyspaceCommand::FlushDatabase).then_some(self.database);
                 if is_flush {
-                    let database =
-                        matches!(call, KeyspaceCommand::FlushDatabase).then_some(self.database);
                     tracking::announce_flush(database, service).await;
                 }
                 let reply = keyspace::run(call, self.database, service).await;
                 if is_flush {
+                    let detail = database.map_or("all databases".to_owned(), |one| {
+                        format!("database {}", one.number())
+                    });
                     // Alerts on the audit log know both commands by this name.
-                    self.user.audit("flushall", if reply.is_ok() { 200 } else { 503 });
+                    self.user.audit_with(
+                        "flushall",
+                        Some(detail),
+                        if reply.is_ok() { 200 } else { 503 },
+                    );
                 }
                 reply
             }

@@ -99,7 +99,11 @@ pub trait User {
     /// Refuses the command if the user may not run scripts.
     fn check_scripts(&mut self, command: &str) -> Result<(), Value>;
     /// `status` is the one that the HTTP API would log.
-    fn audit(&self, command: &str, status: u16);
+    fn audit_with(&self, command: &str, detail: Option<String>, status: u16);
+
+    fn audit(&self, command: &str, status: u16) {
+        self.audit_with(command, None, status);
+    }
 
     /// Whether the client has got [`NO_PLACE`].
     fn is_turned_away(&self) -> bool {

@@ -22,7 +22,7 @@
 //! | `requests`, `error` | passes operations on strings to the node; turns failures into replies |
 //! | `calls`, `script_cache` | passes scripts and collection commands to executors; script texts |
 //! | `homes`, `hot_keys` | where the writes of busy keys go; the same at format level 4 |
-//! | `returned_jobs` | which calls of a worker pass a full quota |
+//! | [`known_clients`] | all that is known about single libraries |
 //! | `functions` | finds the libraries of the functions in a call |
 //! | [`sentinel`] | a second service, where clients ask for a live node |
 //! | [`info_text`] | the notation of `INFO` |
@@ -43,13 +43,13 @@ mod host;
 mod hot_keys;
 pub mod info_text;
 mod keyspace;
+pub mod known_clients;
 mod multi;
 mod pipeline;
 mod presence;
 mod pubsub;
 mod replies;
 mod requests;
-mod returned_jobs;
 mod rights;
 mod script_cache;
 pub mod sentinel;

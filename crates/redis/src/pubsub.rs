@@ -31,7 +31,7 @@ pub(crate) struct Subscriptions {
 
 /// Channels have the rights of keys. Notifications and lists are filtered instead.
 pub(crate) fn is_allowed(call: &PubSubCommand, rights: &Rights) -> bool {
-    let may_read = |channel: &Bytes| rights.allows_name(KeyAccess::Read, channel);
+    let may_read = |channel: &Bytes| rights.allows_channel(KeyAccess::Read, channel);
     let may_match = |pattern: Pattern| rights.allows_names(KeyAccess::Read, &pattern.range());
     match call {
         PubSubCommand::Subscribe(kind, names) => names.iter().all(|name| match kind {
@@ -142,7 +142,7 @@ impl Session<'_> {
                     ask(Census::WithPrefix(kind, pattern.range().start), self.service).await?;
                 let rights = self.user.rights().cloned().unwrap_or_default();
                 let is_listed = |name: &Bytes| {
-                    rights.allows_name(KeyAccess::Read, name) && pattern.matches(name)
+                    rights.allows_channel(KeyAccess::Read, name) && pattern.matches(name)
                 };
                 Value::Array(found.into_keys().filter(is_listed).map(Value::Bulk).collect())
             }

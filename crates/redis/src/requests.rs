@@ -7,7 +7,7 @@ use flotilla_api::redis::{OUTCOME_UNKNOWN, Value};
 use flotilla_commands::{Shape, reply_bytes};
 use flotilla_executor::write_timeout;
 use flotilla_gateway::{PendingResult, RequestPermit, TypedRequest, requests};
-use flotilla_protocol::call::Privileges;
+use flotilla_protocol::call::{Privileges, Relief};
 use flotilla_protocol::request::{Cause, Failure, FailureReason, LARGE_REQUEST_BYTES};
 use flotilla_types::{
     Feature, Operation, OperationResult, Outcome, Transaction, TransactionResult,
@@ -49,10 +49,11 @@ impl Service {
     pub(crate) async fn run_alone(
         &self,
         operations: Vec<Operation>,
+        relief: Relief,
     ) -> Result<TransactionResult, Failure> {
         let read_key =
             if let [Operation::Get(key)] = &operations[..] { Some(key.clone()) } else { None };
-        match (self.send(requests::run(operations)).await, read_key) {
+        match (self.send(requests::run(operations).with_relief(relief)).await, read_key) {
             (Err(failure), Some(key)) if failure.lacks_space() => {
                 let get =
                     async || self.send(requests::run(vec![Operation::Get(key.clone())])).await;
@@ -125,7 +126,7 @@ impl Service {
             Some(write) if !write.is_read_only() => write_timeout(&*self.node, write.keys()),
             _ => TIMEOUT_DEFAULT,
         };
-        Ok(typed.send_admitted(&*self.node, permit, timeout))
+        Ok(typed.send_by_effect(self.node.clone(), Some(permit), timeout))
     }
 
     pub(crate) fn admit(&self, bytes: usize) -> Result<RequestPermit, Failure> {
@@ -197,13 +198,14 @@ impl Service {
     pub(crate) async fn transact(
         &self,
         transaction: Transaction,
+        relief: Relief,
     ) -> Result<TransactionResult, Value> {
         let bytes = transaction.data_bytes();
         let limit = self.command_bytes_max();
         if bytes > limit {
             return Err(too_large(format_args!("the keys and values have {bytes} bytes"), limit));
         }
-        self.send(requests::transact(transaction))
+        self.send(requests::transact(transaction).with_relief(relief))
             .await
             .map_err(|failure| self.failure_reply(failure))
     }

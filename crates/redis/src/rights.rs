@@ -107,7 +107,7 @@ fn allows_declared_keys(rights: &Rights, command: &Command, words: &[Bytes]) -> 
         return true;
     }
     if command.has(Flags::PUBLISH) {
-        return rights.allows_name(KeyAccess::Write, &words[1]);
+        return rights.allows_channel(KeyAccess::Write, &words[1]);
     }
     let is_blocking = command.has(Flags::BLOCKING);
     let writes_elsewhere = command.has(Flags::OPTIONAL_STORE);

@@ -10,6 +10,7 @@ use flotilla_commands::{
     CallRequest, ErrorKind, Invocation, ScriptCacheCommand, ScriptId, ScriptUse,
 };
 use flotilla_gateway::requests;
+use flotilla_protocol::call::Relief;
 use flotilla_protocol::call::{Question, Topic};
 use flotilla_protocol::request::{Failure, FailureReason};
 use flotilla_protocol::scan::{PageFill, ScanRequest};
@@ -251,7 +252,7 @@ async fn find(id: ScriptId, service: &Service) -> Result<Option<Bytes>, Failure>
 /// Each new client loads its scripts, so most of them are stored already.
 async fn store(id: ScriptId, text: Bytes, service: &Service) -> Result<(), Value> {
     let key = key_of(id);
-    let read = service.run_alone(vec![Operation::Get(key.clone())]).await;
+    let read = service.run_alone(vec![Operation::Get(key.clone())], Relief::None).await;
     if read.map_err(|failure| service.failure_reply(failure))?.results == [OperationResult::Absent]
     {
         let stored = stored_in(key.slot(), service).await?;

@@ -1,9 +1,9 @@
 //! The state of a connection, and the commands that change it.
 
+use crate::known_clients::ReturnedJobs;
 use crate::multi::Multi;
 use crate::presence::PresenceWatch;
 use crate::pubsub::Subscriptions;
-use crate::returned_jobs::ReturnedJobs;
 use crate::tracking::Tracking;
 use crate::{Replies, Service, Status, Tools, User};
 use bytes::Bytes;
@@ -11,6 +11,7 @@ use flotilla_api::redis::{Protocol, Value};
 use flotilla_commands::{
     CallRequest, ClientCommand, Command, ConnectionCommand, Invocation, Limits, SubscriptionKind,
 };
+use flotilla_protocol::call::Relief;
 use flotilla_types::{Feature, Space, Timestamp};
 use std::rc::Rc;
 use std::task::{Context, Poll};
@@ -24,6 +25,8 @@ pub struct Session<'a> {
     pub(crate) presence: Rc<PresenceWatch>,
     pub(crate) subscriptions: Subscriptions,
     pub(crate) tracking: Tracking,
+    /// For the writes of its user. Calls carry the user's rights instead.
+    pub(crate) relief: Relief,
     pub(crate) returned_jobs: ReturnedJobs,
     pub(crate) protocol: Protocol,
     pub(crate) database: Space,
@@ -47,6 +50,7 @@ impl<'a> Session<'a> {
             presence: Rc::new(PresenceWatch::new(Rc::clone(&service.node))),
             subscriptions: Subscriptions::default(),
             tracking: Tracking::default(),
+            relief: Relief::None,
             returned_jobs: ReturnedJobs::default(),
             protocol: Protocol::default(),
             database: Space::DEFAULT,

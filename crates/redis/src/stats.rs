@@ -6,10 +6,11 @@ use flotilla_api::redis::OUTCOME_UNKNOWN;
 use flotilla_types::{Counter, Histogram};
 
 /// The start of each reply that reports a failure of the cluster, and its name in the metrics.
-const FAILURE_KINDS: [(&str, &str); 5] = [
+const FAILURE_KINDS: [(&str, &str); 6] = [
     ("TRYAGAIN ", "TRYAGAIN"),
     ("CLUSTERDOWN ", "CLUSTERDOWN"),
     ("MISCONF ", "MISCONF"),
+    ("OOM ", "OOM"),
     ("LOADING ", "LOADING"),
     (OUTCOME_UNKNOWN, "unknown-outcome"),
 ];

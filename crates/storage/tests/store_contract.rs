@@ -124,7 +124,7 @@ fn crash_keeps_a_prefix_that_includes_all_persisted_batches() {
     assert_eq!(survived.into_iter().collect::<Vec<_>>(), [4, 5, 6, 7, 8, 9]);
 }
 
-/// Each checkpoint adds a run of tables to level 0. The engine cannot store more than 255.
+/// Each checkpoint adds a run of tables, and the list of tables has room for only 255.
 #[test]
 fn many_checkpoints_are_compacted() {
     let directory = tempfile::tempdir().unwrap();

@@ -92,6 +92,12 @@ pub enum Feature {
     MergeBacklogs,
     /// The log keeps more entries than an earlier release expects at its start.
     LongLogs,
+    /// A single write can ask to pass a quota, and users can have the right to exceed one.
+    BeyondQuotas,
+    /// Nodes tell each other why the writers of a cache wait.
+    BrakeReports,
+    /// The points of an archive count the keys of each database.
+    CountedPoints,
 }
 
 impl Feature {
@@ -142,7 +148,10 @@ impl Feature {
             | Feature::Ages
             | Feature::JoinedCalls
             | Feature::MergeBacklogs
-            | Feature::LongLogs => 5,
+            | Feature::LongLogs
+            | Feature::BeyondQuotas
+            | Feature::BrakeReports
+            | Feature::CountedPoints => 5,
         }
     }
 

@@ -159,6 +159,32 @@ impl Mutation {
         }
     }
 
+    /// The length of its value if it is applied to one of the length `old`. `None` stands for an
+    /// absent key. A number counts with its old length, because it can hardly grow.
+    pub fn length_after(&self, old: Option<u64>) -> Option<u64> {
+        let edit = match &self.change {
+            Change::Put { value, .. } => return Some(value.len() as u64),
+            Change::Delete => return None,
+            Change::Increment { .. } => return old.or(Some(1)),
+            Change::Expire => return old,
+            Change::Edit(edit) => &**edit,
+        };
+        match edit {
+            Edit::Replace(value) => Some(value.len() as u64),
+            Edit::AddFloat(_) => old.or(Some(1)),
+            Edit::Splice { offset, bytes, .. } => {
+                let start = offset.map(u64::from).or(old).unwrap_or(0);
+                old.max(Some(start + bytes.len() as u64))
+            }
+            Edit::Store { prefix, middle, suffix, .. } => {
+                Some(u64::from(*prefix) + middle.len() as u64 + u64::from(*suffix))
+            }
+            Edit::Patch { patch, .. } => Some(patch.length.into()),
+            Edit::SetDeadline { .. } | Edit::Touch => old,
+            Edit::Detach => None,
+        }
+    }
+
     /// Bytes of the key and the value.
     pub fn data_bytes(&self) -> usize {
         let value_bytes = match &self.change {

@@ -7,6 +7,8 @@ use std::io;
 
 /// Replaces the flag of an administrator in the encoding. The databases follow.
 const CONFINED: u8 = 2;
+/// Replaces it for a user who may exceed quotas. The flag and the databases follow.
+const BEYOND_QUOTA: u8 = 3;
 
 /// What a user may do. Any user may see the status and the metrics of the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -19,6 +21,8 @@ pub struct Rights {
     pub write: Vec<Bytes>,
     /// An administrator has all. Fewer need `Feature::DatabaseSettings`.
     pub databases: DatabaseSet,
+    /// Quotas refuse this user only at a higher mark. Needs `Feature::BeyondQuotas`.
+    pub is_beyond_quota: bool,
 }
 
 /// By default, it has all databases.
@@ -50,8 +54,13 @@ pub enum KeyAccess {
 }
 
 impl Rights {
-    pub const ADMIN: Rights =
-        Rights { is_admin: true, read: Vec::new(), write: Vec::new(), databases: DatabaseSet::ALL };
+    pub const ADMIN: Rights = Rights {
+        is_admin: true,
+        read: Vec::new(),
+        write: Vec::new(),
+        databases: DatabaseSet::ALL,
+        is_beyond_quota: false,
+    };
 
     pub fn is_confined(&self) -> bool {
         self.databases != DatabaseSet::ALL
@@ -64,7 +73,13 @@ impl Rights {
             || key.is_stand_in()
     }
 
-    /// For a channel, or for a key whose database is checked separately.
+    /// All databases share the channels, except those of their notifications.
+    pub fn allows_channel(&self, access: KeyAccess, name: &[u8]) -> bool {
+        self.allows_name(access, name)
+            && database_of_channel(name).is_none_or(|database| self.databases.contains(database))
+    }
+
+    /// For a key whose database is checked separately.
     pub fn allows_name(&self, access: KeyAccess, name: &[u8]) -> bool {
         self.is_admin || self.prefixes(access).iter().any(|prefix| name.starts_with(prefix))
     }
@@ -115,9 +130,18 @@ impl Rights {
     }
 }
 
+/// Subscribers also use patterns such as `__key*@2__:*`, so any word may precede the number.
+fn database_of_channel(name: &[u8]) -> Option<Space> {
+    let rest = name.strip_prefix(b"__key")?.split(|byte| *byte == b'@').nth(1)?;
+    let digits = rest.split(|byte| !byte.is_ascii_digit()).next()?;
+    Space::database(str::from_utf8(digits).ok()?.parse().ok()?)
+}
+
 impl BorshSerialize for Rights {
     fn serialize<W: io::Write>(&self, writer: &mut W) -> io::Result<()> {
-        if self.is_confined() {
+        if self.is_beyond_quota {
+            (BEYOND_QUOTA, self.is_admin, self.databases).serialize(writer)?;
+        } else if self.is_confined() {
             assert!(!self.is_admin, "an administrator has all databases");
             (CONFINED, self.databases).serialize(writer)?;
         } else {
@@ -129,12 +153,14 @@ impl BorshSerialize for Rights {
 
 impl BorshDeserialize for Rights {
     fn deserialize_reader<R: io::Read>(reader: &mut R) -> io::Result<Rights> {
-        let (is_admin, databases) = match u8::deserialize_reader(reader)? {
+        let kind = u8::deserialize_reader(reader)?;
+        let (is_admin, databases) = match kind {
+            BEYOND_QUOTA => BorshDeserialize::deserialize_reader(reader)?,
             CONFINED => (false, DatabaseSet::deserialize_reader(reader)?),
             flag => (bool::try_from_slice(&[flag])?, DatabaseSet::ALL),
         };
         let (read, write) = BorshDeserialize::deserialize_reader(reader)?;
-        Ok(Rights { is_admin, read, write, databases })
+        Ok(Rights { is_admin, read, write, databases, is_beyond_quota: kind == BEYOND_QUOTA })
     }
 }
 
@@ -188,11 +214,29 @@ mod tests {
     }
 
     #[test]
-    fn only_confined_rights_have_a_new_encoding() {
+    fn channels_of_notifications_belong_to_their_databases() {
+        let all = Rights { write: vec![Bytes::new()], ..Rights::default() };
+        let databases = DatabaseSet::of(&[Space::database(1).unwrap()]);
+        let confined = Rights { databases, ..all.clone() };
+        for (name, is_allowed) in [
+            ("__keyevent@2__:expired", false),
+            ("__keyspace@12__:a@1__:", false),
+            ("__keys@0__:a", false),
+            ("__keyspace@1__:a@2__:", true),
+            ("mail@2", true),
+        ] {
+            assert_eq!(confined.allows_channel(KeyAccess::Write, name.as_bytes()), is_allowed);
+            assert!(all.allows_channel(KeyAccess::Write, name.as_bytes()));
+        }
+    }
+
+    #[test]
+    fn rights_keep_their_encodings() {
         let databases = DatabaseSet::of(&[Space::database(1).unwrap()]);
         for (rights, start) in [
             (Rights::ADMIN, &[1][..]),
             (Rights { databases, ..Rights::default() }, &[2, 0xfd, 0xff]),
+            (Rights { databases, is_beyond_quota: true, ..Rights::default() }, &[3, 0, 0xfd, 0xff]),
         ] {
             let bytes = [start, &[0; 8]].concat();
             assert_eq!(borsh::to_vec(&rights).unwrap(), bytes);

@@ -50,6 +50,10 @@ databases: {}
 # chart leaves its rights alone.
 appDatabases: null
 
+# true adds the user `worker`, which has the keys of `app` and may exceed quotas. false takes the
+# latter away again. In a running cluster, first create that user: see kubernetes.md.
+workerBeyondQuota: null
+
 disruptionBudget:
   enabled: true
   maxUnavailable: 1

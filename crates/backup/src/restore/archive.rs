@@ -6,6 +6,7 @@ use super::{RestoreArgs, STALL_TIME_MAX, inspection, serves_no_keys, standby, wi
 use crate::backup::progress_bar;
 use crate::points::{find, format_time};
 use crate::record;
+use crate::settings::StoredLimit;
 use crate::store::{Outage, Store};
 use anyhow::{anyhow, ensure};
 use flotilla_client::{Method, Request};
@@ -43,7 +44,7 @@ pub(super) async fn run(args: &RestoreArgs) -> Result<ExitCode, CommandError> {
     if options.without_archive {
         let mut nodes = Failover::new(&args.target, STALL_TIME_MAX, args.retry_for).await?;
         let end = without_archive::promote(&mut nodes).await?;
-        return conclude(args, &mut nodes, (end, 0)).await;
+        return conclude(args, &mut nodes, (end, 0), None).await;
     }
     let archive = Archive(Store::open(&args.file)?);
     if options.list || args.dry_run && options.at.is_none() {
@@ -75,21 +76,20 @@ pub(super) async fn run(args: &RestoreArgs) -> Result<ExitCode, CommandError> {
         result = restore.run() => result,
     };
     let (point, bytes) = result.map_err(|error| restore.explain(error))?;
-    if !options.users {
-        restore.loader.warn_about_skipped_limits(point).await;
-    }
-    conclude(args, &mut restore.loader.nodes, (end_of(point), bytes)).await
+    let limits = restore.loader.limits_at(point).await;
+    conclude(args, &mut restore.loader.nodes, (end_of(point), bytes), limits.as_deref()).await
 }
 
 async fn conclude(
     args: &RestoreArgs,
     nodes: &mut Failover,
     restored: (End, u64),
+    limits: Option<&[StoredLimit]>,
 ) -> Result<ExitCode, CommandError> {
     if let Err(error) = record::clear(nodes, ArchiveRole::Standby, None).await {
         warn(format!("the cluster is open, but its status may show a standby: {error:#}"));
     }
-    args.print_result(&restored)
+    args.print_result(&restored, limits).await
 }
 
 fn end_of(point: Point) -> End {

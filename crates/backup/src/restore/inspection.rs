@@ -8,10 +8,11 @@ use anyhow::anyhow;
 use flotilla_console::CommandError;
 use flotilla_console::output::print_line;
 use flotilla_feed::archive::{Archive, Inspection, Point};
-use flotilla_types::Timestamp;
+use flotilla_types::{Space, Timestamp};
 use indicatif::ProgressBar;
 use indicatif::{HumanBytes, HumanCount};
 use serde_json::json;
+use std::collections::BTreeSet;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -63,34 +64,49 @@ fn to_json(found: &Inspection) -> String {
 
 /// The files of the last points before most keys vanish: the reader is probably looking for one of
 /// these. `FLUSHALL` is not atomic, so the decline can take several points.
-fn peaks(points: &[Point]) -> Vec<u64> {
-    let declines = points.chunk_by(|before, after| after.keys <= before.keys);
-    let peak_of = |decline: &[Point]| {
-        let keys = decline[0].keys;
-        if decline.last()?.keys >= keys.div_ceil(2) {
-            return None;
-        }
-        decline.iter().rfind(|point| point.keys == keys).map(|point| point.file)
-    };
-    let mut files: Vec<u64> = declines.filter_map(peak_of).collect();
+fn peaks(points: &[Point], keys_min: u64, keys_of: impl Fn(&Point) -> u64) -> Vec<u64> {
+    let has_halved =
+        |from, to| keys_of(from) >= keys_min && keys_of(to) < keys_of(from).div_ceil(2);
+    let declines = points.chunk_by(|before, after| keys_of(after) <= keys_of(before));
+    let mut files: Vec<u64> = declines
+        .filter(|decline| has_halved(&decline[0], &decline[decline.len() - 1]))
+        .filter_map(|decline| decline.iter().rfind(|point| keys_of(point) == keys_of(&decline[0])))
+        .map(|point| point.file)
+        .collect();
     // Writers can interrupt the decline, so the highest point before it counts too.
     let Some(mut top) = points.first() else { return files };
     for point in points {
-        let has_halved = point.keys < top.keys.div_ceil(2);
-        files.extend(has_halved.then_some(top.file));
-        if has_halved || point.keys >= top.keys {
+        files.extend(has_halved(top, point).then_some(top.file));
+        if has_halved(top, point) || keys_of(point) >= keys_of(top) {
             top = point;
         }
     }
     files
 }
 
+/// The total, and its parts if the archive has several databases.
+fn describe_keys(point: &Point, databases: &[Space]) -> String {
+    let total = HumanCount(point.keys);
+    if databases.len() < 2 || point.keys_by_database.is_none() {
+        return total.to_string();
+    }
+    let part = |one: &Space| format!("db {}: {}", one.number(), HumanCount(point.keys_of(*one)));
+    format!("{total} ({})", Vec::from_iter(databases.iter().map(part)).join("; "))
+}
+
 /// A day has thousands of points, so a line shows a range of them.
 fn to_text(found: &Inspection) -> String {
     let is_gap = |before: &Point, after: &Point| found.gaps.contains(&[before.time, after.time]);
-    let peaks = peaks(&found.points);
+    let has_keys = |one: &Space| found.points.iter().any(|point| point.keys_of(*one) > 0);
+    let databases = Vec::from_iter(Space::databases().filter(has_keys));
+    let mut ends = BTreeSet::from_iter(peaks(&found.points, 1, |point| point.keys));
+    for database in &databases {
+        ends.extend(peaks(&found.points, Point::NOTABLE_KEYS_MIN, |point| {
+            point.keys_of(*database)
+        }));
+    }
     let ranges = found.points.chunk_by(|before, after| {
-        !is_gap(before, after) && !peaks.contains(&before.file) && !before.differs_greatly(*after)
+        !is_gap(before, after) && !ends.contains(&before.file) && !before.differs_greatly(*after)
     });
     let mut lines = vec![format!("{:24}  {:24}  {:>7}  KEYS AT THE END", "FROM", "TO", "POINTS")];
     let mut previous = None;
@@ -108,7 +124,7 @@ fn to_text(found: &Inspection) -> String {
             0 => range.len().to_string(),
             _ => format!("~{}", last.file - first.file + 1),
         };
-        lines.push(format!("{from}  {to}  {count:>7}  {}", HumanCount(last.keys)));
+        lines.push(format!("{from}  {to}  {count:>7}  {}", describe_keys(last, &databases)));
     }
     lines.extend(found.problems.iter().take(PROBLEMS_MAX).map(ToString::to_string));
     if found.problems.len() > PROBLEMS_MAX {
@@ -136,8 +152,13 @@ mod tests {
 
     #[test]
     fn range_ends_before_a_slow_flush_begins() {
-        let point =
-            |(file, keys)| Point { file, keys, time: Default::default(), base: Default::default() };
+        let point = |(file, keys)| Point {
+            file,
+            keys,
+            time: Default::default(),
+            base: Default::default(),
+            keys_by_database: None,
+        };
         let points = (1..).zip([90, 85, 100, 100, 80, 81, 60, 40, 0, 5]).map(point).collect();
         let text = to_text(&Inspection { points, ..Inspection::default() });
         assert!(text.lines().nth(1).unwrap().ends_with(" 4  100"), "{text}");

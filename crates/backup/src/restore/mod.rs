@@ -12,6 +12,7 @@ mod without_archive;
 
 use crate::backup::{describe, warn_if_ahead};
 use crate::record::STATUS_PATH;
+use crate::settings::StoredLimit;
 use crate::store::location::{Kind, source_kind};
 use crate::store::s3_path;
 use anyhow::{Context, anyhow};
@@ -111,10 +112,14 @@ impl RestoreArgs {
                  the same backup"
             ),
         })?;
-        self.print_result(&restored)
+        self.print_result(&restored, None).await
     }
 
-    fn print_result(&self, restored: &(End, u64)) -> Result<ExitCode, CommandError> {
+    async fn print_result(
+        &self,
+        restored: &(End, u64),
+        limits: Option<&[StoredLimit]>,
+    ) -> Result<ExitCode, CommandError> {
         warn_if_ahead(&restored.0);
         print_line(&self.archive.describe("restored", restored, self.json))?;
         if !self.json {
@@ -122,6 +127,7 @@ impl RestoreArgs {
                 "Requests with an Idempotency-Key are refused until 15 minutes after that time.",
             )?;
         }
+        settings::report_limits(limits, &self.target.databases().await);
         Ok(ExitCode::SUCCESS)
     }
 

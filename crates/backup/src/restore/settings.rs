@@ -5,39 +5,66 @@ use crate::settings::{Settings, StoredLimit};
 use flotilla_client::{Method, Request};
 use flotilla_console::output::warn;
 use flotilla_feed::archive::{FileName, Point};
-use flotilla_protocol::databases::DatabaseStatus;
-use flotilla_types::Feature;
+use flotilla_protocol::databases::{DatabaseStatus, Limit, describe_limit};
+use flotilla_types::{Feature, Space};
 use serde_json::Value;
+
+/// Each restore ends with this. A cache without its limit would fill the disks, and a mistaken one
+/// evicts the restored keys. `stored` is `None` if the backup does not say.
+pub(super) fn report_limits(stored: Option<&[StoredLimit]>, present: &[DatabaseStatus]) {
+    let Some(stored) = stored else {
+        return warn(
+            "this restore knows no caches or quotas: compare `flotilla db list` with your \
+             settings, and correct it with `flotilla db set`",
+        );
+    };
+    for db in 0..Space::DATABASES {
+        let now = present.iter().find(|one| one.db == db).and_then(DatabaseStatus::limit);
+        let then = stored.iter().find(|one| one.db == db);
+        let then = then.map(|one| Limit { bytes_max: one.bytes_max, is_cache: one.cache });
+        if now != then {
+            warn(format!(
+                "the limit of database {db} differs (now: {}; at that point: {}): restore it with \
+                 `flotilla db set {db} {}`",
+                describe_limit(now),
+                describe_limit(then),
+                flags_for(then)
+            ));
+        }
+    }
+}
+
+fn flags_for(limit: Option<Limit>) -> String {
+    let Some(Limit { bytes_max, is_cache }) = limit else { return "--none".to_owned() };
+    format!("--bytes-max {bytes_max}{}", if is_cache { " --cache --yes" } else { "" })
+}
 
 impl Loader {
     async fn settings_at(&self, point: Point) -> anyhow::Result<Settings> {
         Settings::decode(&self.archive.read(FileName::Log(point.file)).await?.users()?)
     }
 
-    /// For a restore without them. A cache without its limit would fill the disks.
-    pub(super) async fn warn_about_skipped_limits(&self, point: Point) {
-        for StoredLimit { db, bytes_max, cache } in
-            self.settings_at(point).await.unwrap_or_default().databases
-        {
-            let flag = if cache { " --cache --yes" } else { "" };
-            warn(format!(
-                "only --users restores limits: run `flotilla db set {db} --bytes-max \
-                 {bytes_max}{flag}`"
-            ));
-        }
+    /// `None` if they cannot be read.
+    pub(super) async fn limits_at(&self, point: Point) -> Option<Vec<StoredLimit>> {
+        Some(self.settings_at(point).await.ok()?.databases)
     }
 
     /// Call this before loading: an application must not find its data without its user.
     pub(super) async fn check_settings(&mut self, point: Point) -> anyhow::Result<()> {
         // The verification explains a damaged file.
-        let Settings { users, databases } = self.settings_at(point).await.unwrap_or_default();
-        let feature = Feature::DatabaseSettings;
-        if !databases.is_empty() || users.iter().any(|user| user.contains_key("databases")) {
+        let Settings { users, databases, .. } = self.settings_at(point).await.unwrap_or_default();
+        let has = |right| users.iter().any(|user| user.contains_key(right));
+        let (feature, what) = if has("beyond_quota") {
+            (Feature::BeyondQuotas, "restoring users beyond quotas")
+        } else {
+            (Feature::DatabaseSettings, "restoring limits and confined users")
+        };
+        if !databases.is_empty() || has("databases") || has("beyond_quota") {
             let level = super::format_level(&mut self.nodes).await?;
             anyhow::ensure!(
                 feature.is_allowed_at(level),
                 "{}; or first run this without --users",
-                feature.refusal("restoring limits and confined users")
+                feature.refusal(what)
             );
         }
         Ok(())
@@ -83,7 +110,7 @@ impl Loader {
     /// The limits of databases, and the users. Existing users stay as they are: one of them runs
     /// this command.
     pub(super) async fn restore_settings(&mut self, point: Point) -> anyhow::Result<()> {
-        let Settings { users, databases } = self.settings_at(point).await?;
+        let Settings { users, databases, .. } = self.settings_at(point).await?;
         self.restore_limits(&databases).await?;
         for mut user in users {
             user.remove("has_certificate");

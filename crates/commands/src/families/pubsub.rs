@@ -114,7 +114,7 @@ impl Message {
 
 fn publish(cx: &mut Context, arguments: &Arguments, kind: SubscriptionKind) -> Result<Value, Stop> {
     let channel = arguments.words[0].clone();
-    if !cx.caller().rights.allows_name(KeyAccess::Write, &channel) {
+    if !cx.caller().rights.allows_channel(KeyAccess::Write, &channel) {
         return Err(cx.deny("a channel"));
     }
     check_name(&channel, kind)?;

@@ -68,6 +68,11 @@ impl Commit {
         !is_new_data && databases.all(|space| Some(space) == first)
     }
 
+    /// Whether it has a key whose old value is unknown, so that it may add less than it seems to.
+    pub fn has_unread_keys(&self) -> bool {
+        self.keys.len() > self.transaction.checks.len()
+    }
+
     pub(super) fn add_check(&mut self, entry: &Entry, local_store: &dyn LocalStore) {
         self.keys.push(entry.key.clone());
         let expected = match entry.base {

@@ -17,6 +17,7 @@ use flotilla_types::{
 };
 use std::cell::LazyCell;
 use std::collections::BTreeSet;
+use std::rc::Rc;
 
 /// The memory of a key's queue and check, which a commit does not count.
 const KEY_BYTES: usize = 512;
@@ -160,6 +161,10 @@ impl CommitBatch {
         self.commit.adds_data && !self.members[0].call.request.returns_job
     }
 
+    fn is_of_workers(&self) -> bool {
+        self.members.iter().all(|member| member.call.request.caller.rights.is_beyond_quota)
+    }
+
     pub(super) fn has_error(&self) -> bool {
         self.members.iter().any(|member| match &member.reply {
             CallReply::Done(answer) => matches!(answer.values.last(), Some(Value::Error(_))),
@@ -177,9 +182,10 @@ impl CommitBatch {
     /// deadline. Only its shard knows that exactly.
     pub(super) fn send(
         &mut self,
-        node: &dyn Gateway,
+        gateway: Rc<dyn Gateway>,
         limits: &CallLimits,
     ) -> Pending<Result<TransactionResult, Failure>> {
+        let node = &*gateway;
         for writer in self.members.iter_mut().filter(|member| member.has_written()) {
             writer.call.effect = RunEffect::MayHaveWritten;
         }
@@ -214,8 +220,20 @@ impl CommitBatch {
         let relief = match &self.members[0].call {
             call if call.is_alone && !self.adds_data() => Relief::Removal,
             call if call.has_met_quota && self.commit.drains() => Relief::Drain,
+            _ if self.is_of_workers() => Relief::Worker,
             _ => Relief::None,
         };
+        if self.members[0].call.has_met_quota
+            && self.commit.has_unread_keys()
+            && matches!(relief, Relief::None | Relief::Worker)
+        {
+            // The first refusal would end the reservation anyway.
+            drop(reservation);
+            let commit = requests::transact(Transaction { checks, ..Transaction::of(then) })
+                .with_relief(relief);
+            let send = || commit.send_by_effect(gateway.clone(), None, timeout);
+            return Box::pin(on_behalf_of(node, self.recipient(), send));
+        }
         // The coordinator takes over if the next reservation would lack keys, or an age.
         let needs_coordinator =
             self.members.iter().any(|one| one.call.keys().len() >= QUEUED_KEYS_MAX)

@@ -153,7 +153,7 @@ impl Scheduler {
         if batch.commit.written.len() > COMMIT_KEYS_MAX {
             self.shrink(&mut batch);
         }
-        let reply = batch.send(&*self.host, &self.options.limits);
+        let reply = batch.send(self.host.clone(), &self.options.limits);
         self.spawn(async move { Event::Committed(batch, reply.await) });
     }
 
@@ -287,7 +287,9 @@ impl Scheduler {
             && !batch.members[0].call.is_alone;
         let is_at_quota = failure.reason == FailureReason::DatabaseFull;
         let may_drain = is_at_quota
-            && (batch.commit.drains() || batch.members[0].call.request.returns_job)
+            && (batch.commit.drains()
+                || batch.commit.has_unread_keys()
+                || batch.members[0].call.request.returns_job)
             && !batch.members[0].call.has_met_quota;
         let may_pass_alone = batch.members.len() > 1 || may_use_reserve || may_drain;
         for member in self.end_batch(batch) {

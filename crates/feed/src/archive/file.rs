@@ -1,6 +1,7 @@
 //! One file of an archive: a header, compressed blocks, and the users (docs/internals/formats.md,
 //! "Archives").
 
+use super::key_counts::KeysByDatabase;
 use super::{ArchiveError, FileName};
 use crate::block::{BLOCK_BYTES_MAX, Block, BlockReader, Sequel};
 use borsh::{BorshDeserialize, BorshSerialize};
@@ -11,6 +12,8 @@ use xxhash_rust::xxh3::xxh3_64;
 const MAGIC: &[u8] = b"FLOTARC1";
 /// From format level 4, in the log.
 const PACKED_MAGIC: &[u8] = b"FLOTARC2";
+/// From format level 5, in the log.
+const COUNTED_MAGIC: &[u8] = b"FLOTARC3";
 pub(super) const HEADER_BYTES_MAX: u64 = 256;
 /// Limits the plan of a restore. Such a base has 16 TiB.
 const PARTS_MAX: u64 = 1 << 20;
@@ -31,7 +34,7 @@ pub struct Header {
     /// The desired time between points.
     pub interval_ms: u64,
     pub(super) checksum: u64,
-    /// The first file to whose rows this one may refer. Only `FLOTARC2` has it.
+    /// The first file to whose rows this one may refer. `FLOTARC1` lacks it.
     #[borsh(skip)]
     pub(super) chain_start: Option<u64>,
 }
@@ -45,6 +48,9 @@ pub struct Point {
     pub keys: u64,
     /// The last base that was complete before this point was taken.
     pub base: Base,
+    /// Only `FLOTARC3` has them.
+    #[borsh(skip)]
+    pub keys_by_database: Option<KeysByDatabase>,
 }
 
 /// A backup that replaces the start of the log. The first base has no parts and replaces nothing.
@@ -110,9 +116,14 @@ impl Header {
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {
-        let mut fields = borsh::to_vec(self).expect("a header has only numbers");
-        fields.extend(self.chain_start.iter().flat_map(|start| start.to_le_bytes()));
-        let mut out = if self.chain_start.is_some() { PACKED_MAGIC } else { MAGIC }.to_vec();
+        let counts = self.point.and_then(|point| point.keys_by_database);
+        let (magic, fields) = match (self.chain_start, counts) {
+            (start, Some(counts)) => (COUNTED_MAGIC, borsh::to_vec(&(self, start, counts))),
+            (Some(start), None) => (PACKED_MAGIC, borsh::to_vec(&(self, start))),
+            (None, None) => (MAGIC, borsh::to_vec(self)),
+        };
+        let fields = fields.expect("a header has only numbers");
+        let mut out = magic.to_vec();
         put_section(&mut out, &fields);
         out.put_u64_le(xxh3_64(&fields));
         assert!(out.len() as u64 <= HEADER_BYTES_MAX, "readers fetch only this much");
@@ -121,26 +132,29 @@ impl Header {
 
     /// Leaves the body in `bytes`.
     pub(super) fn decode(name: FileName, bytes: &mut Bytes) -> Result<Header, ArchiveError> {
-        let is_packed = bytes.starts_with(PACKED_MAGIC);
-        if !is_packed && !bytes.starts_with(MAGIC) {
-            return Err(ArchiveError::UnknownFormat(name));
-        }
+        let magic = [MAGIC, PACKED_MAGIC, COUNTED_MAGIC]
+            .into_iter()
+            .find(|magic| bytes.starts_with(magic))
+            .ok_or(ArchiveError::UnknownFormat(name))?;
         bytes.advance(MAGIC.len());
         take_section(bytes)
             .filter(|fields| bytes.try_get_u64_le() == Ok(xxh3_64(fields)))
-            .and_then(|fields| Header::from_fields(&fields, is_packed))
+            .and_then(|fields| Header::from_fields(&fields, magic))
             .filter(|header| header.name == name && header.is_plausible())
             .ok_or(ArchiveError::Damaged(name))
     }
 
-    fn from_fields(fields: &[u8], is_packed: bool) -> Option<Header> {
-        if !is_packed {
-            return borsh::from_slice(fields).ok();
+    fn from_fields(mut fields: &[u8], magic: &[u8]) -> Option<Header> {
+        let mut header = Header::deserialize(&mut fields).ok()?;
+        if magic == PACKED_MAGIC {
+            header.chain_start = Some(u64::deserialize(&mut fields).ok()?);
+        } else if magic == COUNTED_MAGIC {
+            let counts;
+            (header.chain_start, counts) = BorshDeserialize::deserialize(&mut fields).ok()?;
+            header.point.as_mut()?.keys_by_database = Some(counts);
         }
-        let (header, start): (Header, u64) = borsh::from_slice(fields).ok()?;
-        (1..=header.name.number())
-            .contains(&start)
-            .then_some(Header { chain_start: Some(start), ..header })
+        let is_earlier = |start| (1..=header.name.number()).contains(&start);
+        (fields.is_empty() && header.chain_start.is_none_or(is_earlier)).then_some(header)
     }
 
     fn is_plausible(&self) -> bool {

@@ -16,6 +16,8 @@ pub struct MemoryFiles {
     pub plant: Option<PlantedFault>,
     pub scratch_bytes: usize,
     pub reads: Cell<u64>,
+    /// The requests that S3 would need for the listings.
+    pub listed_pages: Cell<usize>,
 }
 
 impl MemoryFiles {
@@ -36,7 +38,9 @@ impl Files for MemoryFiles {
             bytes: bytes.len() as u64,
             stored_at: Timestamp(0),
         });
-        Ok(listed.collect())
+        let listed = Vec::from_iter(listed);
+        self.listed_pages.update(|pages| pages + listed.len() / 1_000 + 1);
+        Ok(listed)
     }
 
     fn scratch(&self) -> Box<dyn Scratch> {

@@ -9,6 +9,7 @@ mod deferred;
 mod difference;
 mod file;
 mod inspection;
+mod key_counts;
 mod loading;
 mod memory;
 mod name;
@@ -24,6 +25,7 @@ mod writer;
 
 pub use file::{ArchiveFile, Base, Header, Point};
 pub use inspection::Inspection;
+pub use key_counts::KeysByDatabase;
 pub use loading::Outdated;
 pub use memory::MemoryFiles;
 pub use name::{BASE_DIRECTORY, FileName, LOG_DIRECTORY};

@@ -4,6 +4,7 @@ use super::{Archive, ArchiveError, BASE_DIRECTORY, FileName, Files, Header, LOG_
 use futures_util::{StreamExt, TryStreamExt};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 /// The log has outgrown its base at this many times its size.
 const GROWTH_MAX: u64 = 3;
@@ -39,6 +40,11 @@ impl Point {
 }
 
 impl NeededFiles {
+    /// S3 charges for each request, so a check there opens only this many files.
+    pub const REMOTE_READS: usize = 16;
+    /// The longest time between two checks there. Their listings cost more than their reads.
+    pub const REMOTE_INTERVAL: Duration = Duration::from_secs(60);
+
     pub fn note_intact(&self, header: &Header, bytes: u64) {
         self.known
             .borrow_mut()

@@ -97,13 +97,6 @@ impl Samples {
     }
 }
 
-impl Point {
-    /// Whether one has less than half the keys of the other.
-    pub fn differs_greatly(self, other: Point) -> bool {
-        self.keys.min(other.keys) < self.keys.max(other.keys).div_ceil(2)
-    }
-}
-
 impl<F: Files> Archive<F> {
     /// It verifies no content, and has only some of the points if there are many.
     pub async fn overview(

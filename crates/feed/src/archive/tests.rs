@@ -362,3 +362,33 @@ fn overview_and_search_read_few_headers() {
     assert_eq!(rig.find(60_015), Ok(Some(6_001)));
     assert!(rig.archive.0.reads.get() < 600, "not each of the cut files");
 }
+
+/// A day has a base and 8,640 points. The files of earlier days are not listed.
+#[test]
+fn idle_archive_costs_under_five_dollars_a_month_in_s3() {
+    let mut rig = Rig::new(1).points(&Vec::from_iter(1..5_000)).base(5_000);
+    let needed = NeededFiles::default();
+    for hour in 0..24 {
+        rig = rig.points(&Vec::from_iter((1..=360).map(|at| 5_000 + 360 * hour + at)));
+        let point = rig.last.unwrap().point.unwrap();
+        assert_eq!(run(needed.check(&rig.archive, point, NeededFiles::REMOTE_READS)), Ok(()));
+    }
+    let checks_per_hour = 3_600.0 / NeededFiles::REMOTE_INTERVAL.as_secs_f64();
+    let reads = rig.archive.0.reads.get() as f64 * checks_per_hour;
+    // Each check also lists the requests for a base, and the retention lists 14 days of files.
+    let listings = (rig.archive.0.listed_pages.get() + 24) as f64 * checks_per_hour + 14.0 * 9.0;
+    let dollars = 30.0 * (0.0004 * reads + 0.005 * (listings + 8_640.0)) / 1_000.0;
+    assert!((3.0..4.0).contains(&dollars), "{dollars}: {reads} reads, {listings} listings a day");
+}
+
+#[test]
+fn header_with_the_keys_of_databases_keeps_its_encoding() {
+    let mut header = Rig::new(1).points(&[10]).last.unwrap();
+    let plain = borsh::to_vec(&header).unwrap();
+    header.chain_start = Some(1);
+    header.point.as_mut().unwrap().keys_by_database = Some([7; 16]);
+    let fields = [&plain[..], b"\x01\x01\0\0\0\0\0\0\0", &b"\x07\0\0\0".repeat(16)].concat();
+    let bytes = header.encode();
+    assert_eq!((&bytes[..8], &bytes[12..bytes.len() - 8]), (&b"FLOTARC3"[..], &fields[..]));
+    assert_eq!(Header::decode(Log(1), &mut bytes.into()), Ok(header));
+}

@@ -2,12 +2,14 @@
 
 use super::Files;
 use super::file::put_section;
+use super::key_counts::KeyCounter;
 use super::packing::Packer;
 use super::{Base, FileName, Header, Point};
 use crate::End;
 use crate::block::{Block, Sequel};
 use crate::restore::FileLoad;
 use bytes::Bytes;
+use flotilla_protocol::counts::DatabaseCounts;
 use flotilla_protocol::keyspace::even_range;
 use flotilla_protocol::watch::KeyChange;
 use flotilla_types::{Key, Purpose};
@@ -35,6 +37,7 @@ pub struct FileWriter {
     packer: Option<Packer>,
     chain_bytes: usize,
     new_base: Option<Base>,
+    counter: KeyCounter,
 }
 
 impl FileWriter {
@@ -43,6 +46,7 @@ impl FileWriter {
         let mut writer = FileWriter::new(FileName::Log(1));
         if let Some(last) = last {
             writer.continue_after(last);
+            writer.counter = KeyCounter::after(last.point);
         }
         writer.header.interval_ms = interval.as_millis() as u64;
         writer
@@ -77,6 +81,7 @@ impl FileWriter {
             packer: None,
             chain_bytes: 0,
             new_base: None,
+            counter: KeyCounter::default(),
         }
     }
 
@@ -120,6 +125,7 @@ impl FileWriter {
             let slots = even_range(*range, block.ranges_total);
             self.rows.retain(|key, _| !slots.has_key(key));
         }
+        self.counter.add(&block.changes);
         self.add_rows(std::mem::take(&mut block.changes));
         block.discarded.extend(self.last.take().into_iter().flat_map(|last| last.discarded));
         if let Sequel::Point { end, .. } = &block.sequel {
@@ -148,7 +154,17 @@ impl FileWriter {
             (None, Some(previous)) => previous.base,
             (new, _) => Base { first_point: file, time, ..new.unwrap_or_default() },
         };
-        self.header.point = Some(Point { file, time, keys: end.keys.databases, base });
+        self.header.point =
+            Some(Point { file, time, keys: end.keys.databases, base, keys_by_database: None });
+    }
+
+    /// If the file ends at a point, gives that the keys of each database. `listed` are the
+    /// cluster's recent figures. Needs `Feature::CountedPoints`.
+    pub fn count_databases(&mut self, listed: DatabaseCounts) {
+        if let Some(point) = self.header.own_point() {
+            let keys_by_database = Some(self.counter.settle(point.keys, listed));
+            self.header.point = Some(Point { keys_by_database, ..point });
+        }
     }
 
     /// Whether the file has reached a point, or this size before compression.

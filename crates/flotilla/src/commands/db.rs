@@ -8,7 +8,7 @@ use flotilla_api::http::parse_database;
 use flotilla_client::{Method, Request};
 use flotilla_console::output::{print_json, print_line, print_text, warn};
 use flotilla_console::question::{can_ask, confirm};
-use flotilla_protocol::databases::{DatabaseStatus, Limit};
+use flotilla_protocol::databases::{DatabaseStatus, Limit, describe_limit};
 use flotilla_types::{ByteSize, Space};
 use indicatif::HumanBytes;
 use std::process::ExitCode;
@@ -80,37 +80,48 @@ pub(super) async fn read(target: &Target) -> anyhow::Result<Vec<DatabaseStatus>>
     serde_json::from_slice(&response.body).context("invalid response")
 }
 
-fn describe(limit: Option<Limit>) -> String {
-    match limit {
-        None => "no limit".to_owned(),
-        Some(Limit { bytes_max, is_cache: true }) => format!("cache of {}", ByteSize(bytes_max)),
-        Some(Limit { bytes_max, is_cache: false }) => format!("quota of {}", ByteSize(bytes_max)),
-    }
-}
-
 fn list(databases: &[DatabaseStatus]) -> Result<(), CommandError> {
     let mut rows = vec![header(["DB", "KEYS", "BYTES", "EVICTED", "LIMIT"])];
     for one in databases {
-        let note = match one.bytes_allowed {
+        let mut note = match one.bytes_allowed {
             _ if one.may_evict && !one.cache => "; some shards may still evict".to_owned(),
             Some(allowed) if Some(allowed) < one.bytes_max => {
                 format!("; limited to {} by disk space", ByteSize(allowed))
             }
-            Some(allowed) if !one.cache && one.bytes >= allowed => "; full".to_owned(),
+            _ if one.is_full() => "; full".to_owned(),
             _ => String::new(),
         };
+        note.extend(
+            one.writers_wait_for.map(|cause| format!("; writers wait for {}", cause.describe())),
+        );
         rows.push(vec![
             one.db.to_string(),
             one.keys.to_string(),
             HumanBytes(one.bytes).to_string(),
             one.evicted_keys.to_string(),
-            describe(one.limit()) + &note,
+            describe_limit(one.limit()) + &note,
         ]);
     }
     if databases.iter().any(|one| !one.counted) {
         warn("these figures are old or incomplete: some shards are down, or are still counting");
     }
     print_text(&table(&rows))
+}
+
+fn warn_about_change(before: &DatabaseStatus, limit: Limit) {
+    let db = before.db;
+    if before.cache && !limit.is_cache {
+        warn(format!(
+            "database {db} will refuse writes at its limit: add --cache to keep evicting"
+        ));
+    }
+    if before.bytes > limit.bytes_max && before.limit() != Some(limit) {
+        let effect = if limit.is_cache { "evicts the rest" } else { "refuses new data" };
+        warn(format!(
+            "database {db} has {}, which is above this limit, so it {effect} now",
+            HumanBytes(before.bytes)
+        ));
+    }
 }
 
 impl SetArgs {
@@ -123,21 +134,20 @@ impl SetArgs {
         if self.cache && !self.yes && can_ask() {
             self.yes = self.confirm().await?;
         }
-        if limit.is_some()
-            && !self.cache
-            && read(&self.target).await?.iter().any(|one| one.db == db && one.cache)
-        {
-            warn(format!(
-                "database {db} will refuse writes at its limit: add --cache to keep evicting"
-            ));
-        }
+        let before = match limit {
+            Some(_) => read(&self.target).await?.into_iter().find(|one| one.db == db),
+            None => None,
+        };
         let size = self.bytes_max.map_or("none".to_owned(), |size| size.0.to_string());
         let path =
             format!("/v1/databases/{db}?bytes_max={size}&cache={}&force={}", self.cache, self.yes);
         let request = Request::new(Method::PUT, path);
         for _ in 0..POLLS_MAX {
             if self.target.send_with_retries(&request).await?.status == 200 {
-                return print_line(&format!("database {db}: {}", describe(limit)));
+                if let Some((before, limit)) = before.zip(limit) {
+                    warn_about_change(&before, limit);
+                }
+                return print_line(&format!("database {db}: {}", describe_limit(limit)));
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }

@@ -48,7 +48,7 @@ enum UserCommand {
         #[command(flatten)]
         rights: RightsArgs,
         /// Allow only metrics and the status of the cluster.
-        #[arg(long, conflicts_with_all = ["read", "write", "admin", "db"])]
+        #[arg(long, conflicts_with_all = ["read", "write", "admin", "db", "beyond_quota"])]
         none: bool,
         #[command(flatten)]
         target: Target,
@@ -96,11 +96,14 @@ struct RightsArgs {
     #[arg(long, value_name = "NUMBER", value_parser = parse_database, value_delimiter = ',')]
     #[arg(conflicts_with = "admin")]
     db: Vec<Space>,
+    /// For the workers of a queue: allow writes up to a quarter above a quota, and at least 16MiB.
+    #[arg(long)]
+    beyond_quota: bool,
 }
 
 impl RightsArgs {
     fn into_json(self) -> Value {
-        let RightsArgs { read, write, admin, db } = self;
+        let RightsArgs { read, write, admin, db, beyond_quota } = self;
         if read.iter().chain(&write).any(|prefix| prefix.ends_with('*')) {
             warn(
                 "* is not a wildcard: a prefix covers all keys that start with it, and '' \
@@ -108,7 +111,10 @@ impl RightsArgs {
             );
         }
         let mut rights = json!({"admin": admin, "read": read, "write": write});
-        // Earlier releases refuse the field.
+        // Earlier releases refuse these fields.
+        if beyond_quota {
+            rights["beyond_quota"] = true.into();
+        }
         if !db.is_empty() {
             rights["databases"] = db.into_iter().map(Space::number).collect();
         }
@@ -228,7 +234,8 @@ fn list(users: &Vec<Value>) -> Result<(), CommandError> {
                 Duration::from_millis(end).saturating_sub(UNIX_EPOCH.elapsed().unwrap_or_default());
             format!("; earlier tokens work for up to {}", HumanDuration(left))
         });
-        print_line(&format!("{name}{login}: {rights}{scope}{old_token}"))?;
+        let role = if user["beyond_quota"] == true { "; beyond quota" } else { "" };
+        print_line(&format!("{name}{login}: {rights}{scope}{role}{old_token}"))?;
     }
     Ok(())
 }

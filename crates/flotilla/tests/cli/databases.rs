@@ -12,27 +12,27 @@ use std::time::{Duration, Instant};
 
 const MIB: u64 = 1 << 20;
 
-fn db(cluster: &TestCluster, line: &str) -> (i32, String, String) {
+pub(super) fn db(cluster: &TestCluster, line: &str) -> (i32, String, String) {
     cluster.run(&Vec::from_iter(["db"].into_iter().chain(line.split(' '))))
 }
 
 #[track_caller]
-fn set(cluster: &TestCluster, line: &str) {
+pub(super) fn set(cluster: &TestCluster, line: &str) {
     let (code, _, error) = db(cluster, &format!("set {line} --timeout 60s"));
     assert_eq!(code, 0, "{error}");
 }
 
-fn list(cluster: &TestCluster) -> Vec<DatabaseStatus> {
+pub(super) fn list(cluster: &TestCluster) -> Vec<DatabaseStatus> {
     serde_json::from_str(&cluster.succeed(&["db", "list", "--json"])).expect("JSON")
 }
 
-fn select(cluster: &TestCluster, database: u8) -> Redis {
+pub(super) fn select(cluster: &TestCluster, database: u8) -> Redis {
     let mut redis = Redis::at(cluster.redis_address());
     redis.run(&format!("SELECT {database}"));
     redis
 }
 
-fn is_full(reply: Value) -> bool {
+pub(super) fn is_full(reply: Value) -> bool {
     matches!(reply, Value::Error(text) if text.starts_with("OOM"))
 }
 
@@ -57,10 +57,11 @@ fn cache_evicts_only_its_own_unread_keys_until_it_ends() {
     let [mut other, mut cache] = [0, 1].map(|database| select(&cluster, database));
     let value = "x".repeat(8_000);
     other.run("MSET k0 kept k1 kept");
-    cache.run("SET hot kept");
+    cache.run("MSET hot kept touched kept");
     for number in 0..700 {
         cache.run(&format!("SET k{number} {value}"));
         assert_eq!(cache.run("GET hot"), Value::bulk("kept"), "after {number}");
+        assert_eq!(cache.run("TOUCH touched"), Value::Integer(1), "after {number}");
     }
     assert!((MIB..MIB * 5 / 2).contains(&cache.memory_usage()));
     assert!(cluster.run(&["lock", "--db", "1", "l", "--", "true"]).2.contains("cache"));
@@ -71,7 +72,7 @@ fn cache_evicts_only_its_own_unread_keys_until_it_ends() {
         cache.run(&format!("SET new{number} {value}"));
     }
     assert_eq!([cache.run("DBSIZE"), other.run("DBSIZE")], [before + 100, 2].map(Value::Integer));
-    assert_eq!(list(&cluster)[1].evicted_keys as i64, 701 - before);
+    assert_eq!(list(&cluster)[1].evicted_keys as i64, 702 - before);
 }
 
 #[test]
@@ -187,6 +188,41 @@ fn confined_user_exports_and_imports_its_own_databases() {
         let (code, _, error) = export(flag);
         assert!(code != 0 && error.contains("permission denied"), "{error}");
     }
+}
+
+#[test]
+fn confined_user_neither_sends_nor_lists_the_events_of_other_databases() {
+    let cluster = TestCluster::small();
+    let token = cluster.succeed(&["user", "create", "shop", "--db=1", "--read=", "--write="]);
+    let [mut shop, mut other] = [1, 2].map(|database| select(&cluster, database));
+    shop.run(&format!("AUTH shop {}", token.trim()));
+    other.run("SUBSCRIBE __keyspace@2__:secret");
+    assert_eq!(shop.run("PUBSUB CHANNELS"), Value::Array(Vec::new()));
+    for line in [
+        "PUBLISH __keyevent@N__:expired k",
+        "EVAL return(redis.call('PUBLISH',ARGV[1],'k')) 0 __keyevent@N__:expired",
+        "PUBSUB NUMSUB __keyspace@N__:secret",
+    ] {
+        shop.run(&line.replace("@N", "@1"));
+        assert!(matches!(shop.try_run(&line.replace("@N", "@2")), Value::Error(_)), "{line}");
+    }
+}
+
+#[test]
+fn audit_log_and_exports_know_databases() {
+    let cluster = TestCluster::small();
+    set(&cluster, "3 --cache --bytes-max 1536MiB");
+    let mut redis = select(&cluster, 3);
+    redis.run("FLUSHDB");
+    cluster.wait_for("both lines", || {
+        let log = std::fs::read_to_string(cluster.spec(0).data_dir.join("audit.log")).ok()?;
+        (log.contains("database 3: cache of 1.5GiB") && log.contains(r#""database 3""#))
+            .then_some(())
+    });
+    redis.run("SET k v");
+    let commands = cluster.succeed(&["export", "--format=resp", "--db=3", "--no-select"]);
+    assert!(commands.starts_with("*3\r\n$3\r\nSET"), "{commands}");
+    assert_eq!(cluster.run(&["export", "--format=resp", "--no-select"]).0, 2);
 }
 
 #[test]

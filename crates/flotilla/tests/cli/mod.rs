@@ -24,6 +24,7 @@ mod migrate;
 mod older_releases;
 mod operate;
 mod proxy;
+mod quotas;
 mod recipes;
 mod redis_examples;
 mod reference;

@@ -81,3 +81,20 @@ fn archive_with_differences_and_the_settings_of_level_4_open_whole() {
     let (_, board) = empty.try_command(current_binary(), "export --prefix board");
     assert!(board.contains(r#""member":"m2","score":102"#), "{board}");
 }
+
+#[test]
+fn archive_with_counted_points_and_the_workers_of_level_5_open_whole() {
+    let mut primary = TestCluster::unpack("level-5", "one-archive");
+    let mut expected = start_with(&mut primary, current_binary());
+    let mut empty = TestCluster::new(1);
+    let mut restored = start_with(&mut empty, current_binary());
+    let restore = format!("restore {}", primary.path("archive").display());
+    empty.command_of(current_binary(), &format!("{restore} --users"));
+    for cluster in [&primary, &empty] {
+        assert_eq!(cluster.json("/v1/users")[0]["beyond_quota"], true);
+    }
+    let Value::Integer(keys) = restored.run("DBSIZE") else { panic!("no count") };
+    let (_, points) = empty.try_command(current_binary(), &format!("{restore} --list"));
+    assert!(points.contains(&format!("(db 0: {keys};")), "{points}");
+    restored.assert_equals(&mut expected);
+}

@@ -93,6 +93,7 @@ fn databases_are_counted_limited_and_confined_only_after_the_upgrade() {
         "cluster prefer-leaders n1",
         "cluster set-replicas 5",
         "cluster hot-keys",
+        "user create w --write= --beyond-quota",
     ];
     for line in lines {
         let (code, output) = cluster.try_command(current_binary(), line);

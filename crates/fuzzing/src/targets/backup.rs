@@ -47,7 +47,7 @@ pub(super) fn archive(input: &[u8]) {
 }
 
 pub(super) fn archive_seeds() -> Vec<Vec<u8>> {
-    let seed = |is_packed| {
+    let seed = |is_packed, is_counted| {
         let mut writer = FileWriter::log(None, Duration::from_secs(1));
         if is_packed {
             writer.pack(&MemoryFiles::default());
@@ -55,6 +55,9 @@ pub(super) fn archive_seeds() -> Vec<Vec<u8>> {
         let mut input = Vec::new();
         for number in 1..=FILES {
             writer.push(block(number));
+            if is_counted {
+                writer.count_databases([1; 16]);
+            }
             let (_, file) = writer.finish(b"[]");
             let (magic, mut rest) = file.split_at(PACKED_MAGIC.len());
             input.extend(section(&[magic, take_section(&mut rest).expect("a header")].concat()));
@@ -68,10 +71,10 @@ pub(super) fn archive_seeds() -> Vec<Vec<u8>> {
         input
     };
     // A block of four bytes that claims a large size must not get that memory.
-    let plain = seed(false);
+    let plain = seed(false, false);
     let header = take_section(&mut &plain[..]).expect("a header");
     let oversized = [section(header), section(&(80_u32 << 20).to_le_bytes())].concat();
-    vec![plain, seed(true), oversized]
+    vec![plain, seed(true, false), seed(true, true), oversized]
 }
 
 /// Reads all files, and then plans a restore of their last point.
@@ -108,8 +111,13 @@ fn files_of(mut input: &[u8], compress: impl Fn(&[u8]) -> Vec<u8>) -> MemoryFile
         let mut fields = fields.to_vec();
         fields[PREVIOUS].copy_from_slice(&previous);
         previous = xxh3_64(&body).to_le_bytes();
-        // Only the start of the chain can follow the checksum.
-        let at = fields.len() - if magic == PACKED_MAGIC { 16 } else { 8 };
+        // The start of the chain and the keys of the databases can follow the checksum.
+        let following = match magic {
+            PACKED_MAGIC => 8,
+            b"FLOTARC3" => 9 + 64,
+            _ => 0,
+        };
+        let at = fields.len().saturating_sub(8 + following);
         fields[at..at + 8].copy_from_slice(&previous);
         let file = [magic, &section(&fields), &xxh3_64(&fields).to_le_bytes(), &body].concat();
         files.create(FileName::Log(number), file.into());

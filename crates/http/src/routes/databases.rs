@@ -8,7 +8,7 @@ use flotilla_api::{ErrorCode, Problem};
 use flotilla_gateway::{Retry, ranges};
 use flotilla_host::metrics::{Exposition, Sample};
 use flotilla_protocol::admin::AdminAction;
-use flotilla_protocol::databases::{DatabaseStatus, Limit};
+use flotilla_protocol::databases::{DatabaseStatus, Limit, describe_limit};
 use flotilla_types::{ByteSize, DatabaseSet, Feature, KeyRange};
 use hyper::StatusCode;
 use std::time::Duration;
@@ -42,6 +42,7 @@ pub(super) async fn set(request: &HttpRequest<'_>, number: &str) -> Result<Respo
     let database = parse_database(number)
         .map_err(|reason| invalid(format!("invalid database {number:?}: {reason}")))?;
     let limit = parse_limit(request)?;
+    request.audit(format!("database {}: {}", database.number(), describe_limit(limit)));
     check_level(request)?;
     let node = request.gateway();
     let listed = || request.server.backend.databases(DatabaseSet::of(&[database])).pop();
@@ -113,6 +114,13 @@ pub(super) fn write_metrics(exposition: &mut Exposition, request: &HttpRequest<'
             "flotilla_database_max_bytes",
             "Limit of a database, or 0.",
             one.bytes_max.unwrap_or(0),
+        )
+    });
+    write_each(|one| {
+        Sample::gauge(
+            "flotilla_database_allowed_bytes",
+            "Limit of a database, or less while a cache gives way on a disk.",
+            one.bytes_allowed.unwrap_or(0),
         )
     });
     write_each(|one| {

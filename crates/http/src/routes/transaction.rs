@@ -57,8 +57,9 @@ pub(super) async fn transaction(
     let deletes = [false, true]
         .map(|succeeded| transaction.branch(succeeded).iter().map(is_delete).collect::<Vec<_>>());
 
-    let transaction = requests::transact_idempotent(transaction);
-    let reply = transaction.send_admitted(&*request.gateway(), permit, request.time_left()?).await;
+    let transaction = requests::transact_idempotent(transaction).with_relief(request.relief());
+    let reply =
+        transaction.send_by_effect(request.gateway(), Some(permit), request.time_left()?).await;
     let TransactionResult { succeeded, results } = match reply {
         Ok(Ok(result)) if result.lacks_values() => {
             return Ok(Response::failure(Failure::reply_not_kept()));

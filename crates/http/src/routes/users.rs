@@ -14,7 +14,7 @@ use flotilla_host::random::random_bytes;
 use flotilla_network::tls::client_key;
 use flotilla_protocol::access::{Rights, TokenHash};
 use flotilla_protocol::admin::{AdminAction, Credentials};
-use flotilla_types::{DatabaseSet, Space};
+use flotilla_types::{DatabaseSet, Feature, Space};
 use hyper::StatusCode;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
@@ -39,6 +39,8 @@ struct UserDocument {
     read: Vec<String>,
     #[serde(default)]
     write: Vec<String>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    beyond_quota: bool,
     /// In PEM. The user needs no token then.
     #[serde(default, skip_serializing)]
     certificate: Option<String>,
@@ -62,6 +64,7 @@ struct RightsDocument {
     read: Vec<String>,
     write: Vec<String>,
     databases: Option<Vec<u8>>,
+    beyond_quota: bool,
 }
 
 /// The body of a rotation, which may be empty.
@@ -109,8 +112,9 @@ pub(super) async fn create(
             user.name
         )));
     }
-    let UserDocument { name, admin, read, write, databases, .. } = user;
-    let rights = rights_of(request, &name, RightsDocument { admin, read, write, databases })?;
+    let UserDocument { name, admin, read, write, databases, beyond_quota, .. } = user;
+    let rights =
+        rights_of(request, &name, RightsDocument { admin, read, write, databases, beyond_quota })?;
     let (credentials, token) = match (user.certificate, user.token_hash, user.certificate_hash) {
         (certificate, None, None) => new_credentials(certificate.as_deref())?,
         (None, Some(hash), None) => (Credentials::Token(parse_hash(&hash)?), None),
@@ -147,7 +151,7 @@ fn rights_of(
     name: &str,
     document: RightsDocument,
 ) -> Result<Rights, Problem> {
-    let RightsDocument { admin, read, write, databases } = document;
+    let RightsDocument { admin, read, write, databases, beyond_quota } = document;
     if read.len().max(write.len()) > PREFIXES_MAX {
         return Err(invalid(format!(
             "a user can have up to {PREFIXES_MAX} prefixes to read and to write"
@@ -155,13 +159,24 @@ fn rights_of(
     }
     let listed =
         databases.as_ref().map_or_else(String::new, |numbers| format!(", databases {numbers:?}"));
-    request.audit(format!("user {name}: admin {admin}, read {read:?}, write {write:?}{listed}"));
+    let role = if beyond_quota { ", beyond quota" } else { "" };
+    request
+        .audit(format!("user {name}: admin {admin}, read {read:?}, write {write:?}{listed}{role}"));
+    if beyond_quota {
+        request.require_feature(Feature::BeyondQuotas, "a user beyond quotas")?;
+        if write.is_empty() && !admin {
+            let detail = "only a user who may write can exceed a quota: add prefixes to read and \
+                          write, '' for all keys";
+            return Err(invalid(detail.to_owned()));
+        }
+    }
     let prefixes = |texts: Vec<String>| texts.into_iter().map(Bytes::from).collect();
     let rights = Rights {
         is_admin: admin,
         read: prefixes(read),
         write: prefixes(write),
         databases: DatabaseSet::ALL,
+        is_beyond_quota: beyond_quota,
     };
     let Some(numbers) = databases else { return Ok(rights) };
     super::databases::check_level(request)?;
@@ -253,6 +268,7 @@ fn document_of(name: String, User { rights, has_certificate, .. }: &User) -> Use
         databases: rights.is_confined().then(|| own.map(Space::number).collect()),
         read: texts(&rights.read),
         write: texts(&rights.write),
+        beyond_quota: rights.is_beyond_quota,
         certificate: None,
         has_certificate: *has_certificate,
         old_token_ends_ms: None,

@@ -51,6 +51,7 @@ impl Node {
             PeerMessage::Reply { id, reply, leader } => {
                 router.handle_reply(from, (id, reply, leader), shards, cx, turn);
             }
+            PeerMessage::WritersWait(cache, cause) => shards.note_waiting_writers(cache, cause, cx),
             PeerMessage::GaveUp(ids) => router.handle_gave_up(from, &ids),
             PeerMessage::Scan(scan) => {
                 shards.serve_scan(ScanPartRequest::of(from, scan, now), cx, turn)

@@ -152,15 +152,13 @@ impl Node {
 
 /// The request to route again after its slots have moved. `None`: the client has chosen the shard.
 fn for_new_owner(request: Request, relief: Relief) -> Option<Request> {
+    // A reservation is only valid at its shard.
+    let privileges = Privileges { relief, ..Privileges::default() };
     match request {
-        Request::WriteShard(_, ref step) if let ShardWrite::Run(part) = &**step => {
-            // A reservation is only valid at its shard.
-            let privileges = Privileges { relief, ..Privileges::default() };
-            Some(
-                Request::Transaction(Box::new(part.transaction.clone()))
-                    .with_privileges(privileges),
-            )
-        }
+        Request::Write(_) => Some(request.with_privileges(privileges)),
+        Request::WriteShard(_, ref step) if let ShardWrite::Run(part) = &**step => Some(
+            Request::Transaction(Box::new(part.transaction.clone())).with_privileges(privileges),
+        ),
         Request::WriteShard(..) | Request::ReadShard(..) | Request::GetBatch(..) => None,
         Request::Privileged(privileges, commit) => for_new_owner(*commit, privileges.relief),
         request => Some(request),
@@ -171,6 +169,11 @@ fn for_new_owner(request: Request, relief: Relief) -> Option<Request> {
 fn feature_of(action: &AdminAction) -> Option<Feature> {
     match action {
         AdminAction::AvoidSlowNodes { .. } => Some(Feature::Verdicts),
+        AdminAction::CreateUser { rights, .. } | AdminAction::UpdateUser { rights, .. }
+            if rights.is_beyond_quota =>
+        {
+            Some(Feature::BeyondQuotas)
+        }
         AdminAction::SetLimit { .. } | AdminAction::UpdateUser { .. } => {
             Some(Feature::DatabaseSettings)
         }

@@ -13,7 +13,8 @@ use flotilla_api::redis::Value;
 use flotilla_commands::{
     ClientCommand, Command, Flags, LookupError, OperatorCommand, ServerCommand,
 };
-use flotilla_redis::sentinel::{Role, needs_one_master};
+use flotilla_redis::known_clients::{Need, is_direct_greeting};
+use flotilla_redis::sentinel::Role;
 use flotilla_redis::{Status, Tools, UnreadProbe, User};
 use flotilla_types::{KeyAccess, KeyRange, Rights, Space};
 use futures_util::future::LocalBoxFuture;
@@ -55,16 +56,16 @@ impl<'a> Observer<'a> {
         }
     }
 
-    fn note_stack_exchange(&self) {
+    fn note_need_of_one_master(&self) {
         if self.greeting.get() == Greeting::Other {
-            self.greeting.set(Greeting::StackExchange);
+            self.greeting.set(Greeting::OneMaster);
             self.listed.details().known_role.get_or_insert_default();
         }
     }
 
-    fn look_for_tie_breaker(&self, bytes: &[u8]) {
-        if self.greeting.get() == Greeting::StackExchange && role::has_tie_breaker(bytes) {
-            self.greeting.set(Greeting::DirectStackExchange);
+    fn look_for_direct_greeting(&self, bytes: &[u8]) {
+        if self.greeting.get() == Greeting::OneMaster && is_direct_greeting(bytes) {
+            self.greeting.set(Greeting::DirectOneMaster);
             let known = self.listed.details().known_role.take();
             // Its greeting came in pieces. It would not write for a minute, so it must greet again.
             if known.is_some_and(|known| known.is_replica()) {
@@ -82,9 +83,9 @@ impl<'a> Observer<'a> {
 impl Tools for Observer<'_> {
     fn run_client(&mut self, call: ClientCommand) -> Value {
         if let ClientCommand::SetName(name) | ClientCommand::SetLibrary(name) = &call
-            && needs_one_master(name)
+            && Need::OneMaster.applies_to(name)
         {
-            self.note_stack_exchange();
+            self.note_need_of_one_master();
         }
         match call {
             ClientCommand::Id => return Value::Integer(self.listed.id() as i64),
@@ -147,16 +148,16 @@ impl Tools for Observer<'_> {
 
     /// The greeting asks for the role before it reads the tie-breaker.
     fn preview(&mut self, input: &[u8]) {
-        self.look_for_tie_breaker(input);
+        self.look_for_direct_greeting(input);
     }
 
     fn note_rejection(&self, words: &[Bytes]) {
         if let [name, word] = words {
             // Its names can be changed, but it always tests whether this is a Sentinel.
             if name == "SENTINEL" && word == "MASTERS" {
-                self.note_stack_exchange();
+                self.note_need_of_one_master();
             }
-            self.look_for_tie_breaker(word);
+            self.look_for_direct_greeting(word);
         }
         self.server.metrics.error_replies.increment();
         if let Ok(command) | Err(LookupError::WrongArity(command)) = Command::lookup(words) {
@@ -175,7 +176,7 @@ impl Tools for Observer<'_> {
 
     fn accept(&mut self, command: &'static Command, words: &[Bytes], database: Space) {
         if let [_, key] = words {
-            self.look_for_tie_breaker(key);
+            self.look_for_direct_greeting(key);
         }
         self.pending.push(command);
         self.listed.note_command(command);

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use flotilla_api::redis::{ARGUMENTS_MAX, Value};
 use flotilla_commands::{Command, ConnectionCommand, Flags, Invocation, Parsed, PubSubCommand};
 use flotilla_feed::Histories;
-use flotilla_protocol::call::Privileges;
+use flotilla_protocol::call::{Privileges, Relief};
 use flotilla_types::{
     Check, Expected, Feature, IdMap, Key, Operation, OperationResult, Space, Transaction,
     planted_bug,
@@ -244,7 +244,10 @@ impl Multi {
             let then = parsed().flat_map(Parsed::operations).cloned().collect();
             let transaction = Transaction { checks: watches.clone(), ..Transaction::of(then) };
             match service
-                .try_transaction(transaction, Privileges::default())
+                .try_transaction(
+                    transaction,
+                    Privileges { relief: session.relief, ..Privileges::default() },
+                )
                 .await
                 .map_err(|failure| service.failure_reply(failure))?
             {
@@ -273,7 +276,9 @@ impl Multi {
             let checks = watches.iter().cloned().chain(found.keys().map(check)).collect();
             let running = commands.iter().filter(|parsed| runs(parsed));
             let then = running.flat_map(Parsed::operations).cloned().collect();
-            let result = service.transact(Transaction { checks, ..Transaction::of(then) }).await?;
+            let result = service
+                .transact(Transaction { checks, ..Transaction::of(then) }, session.relief)
+                .await?;
             if result.succeeded {
                 return Ok(Some(with_replies(commands, &result.results, runs, service)));
             }
@@ -281,7 +286,7 @@ impl Multi {
                 return Ok(None);
             }
             let only_watches = Transaction { checks: watches.clone(), ..Transaction::default() };
-            if !service.transact(only_watches).await?.succeeded {
+            if !service.transact(only_watches, Relief::None).await?.succeeded {
                 return Ok(None);
             }
         }
@@ -407,7 +412,7 @@ async fn read_with(
     if reads.is_empty() {
         return Ok(BTreeMap::new());
     }
-    let result = service.transact(Transaction::of(reads)).await?;
+    let result = service.transact(Transaction::of(reads), Relief::None).await?;
     let expected = |result| match result {
         OperationResult::Head(head) => Expected::Version(head.version),
         OperationResult::AbsentAt(version) => Expected::AbsentSince(version),
@@ -417,12 +422,16 @@ async fn read_with(
 }
 
 /// `MSETNX` outside of `MULTI`.
-pub(crate) async fn set_if_absent(puts: Vec<Operation>, service: &Service) -> Result<Value, Value> {
+pub(crate) async fn set_if_absent(
+    puts: Vec<Operation>,
+    relief: Relief,
+    service: &Service,
+) -> Result<Value, Value> {
     let checks = puts
         .iter()
         .map(|put| Check { key: put.key().clone(), expected: Expected::Exists(false) })
         .collect();
-    let result = service.transact(Transaction { checks, ..Transaction::of(puts) }).await?;
+    let result = service.transact(Transaction { checks, ..Transaction::of(puts) }, relief).await?;
     Ok(Value::Integer(result.succeeded.into()))
 }
 

@@ -85,7 +85,9 @@ impl Batch<'_> {
             Err(error) if !error.is_refusal_of_call() => Err(error),
             Err(_) if !self.is_whole_step() => Err(BatchError::Postponed),
             Err(_) => {
-                let result = Box::pin(service.run_alone(self.transaction().then)).await?;
+                let result =
+                    Box::pin(service.run_alone(self.transaction().then, self.session.relief))
+                        .await?;
                 Ok(self.values_of(&result))
             }
             Ok(values) => Ok(values),
@@ -162,6 +164,7 @@ impl Batch<'_> {
         if shard.is_none() || self.members.iter().any(|member| member.shard != shard) {
             let count = transaction.then.len();
             if self.writes() && (self.is_joined() || is_small(count, transaction.data_bytes())) {
+                privileges.relief = self.session.relief;
                 return Box::pin(service.try_transaction(transaction, privileges)).await;
             }
             privileges.is_try =
@@ -172,12 +175,14 @@ impl Batch<'_> {
         } else {
             requests::transact(transaction).with_privileges(privileges)
         };
-        match service.send(request).await {
+        match service.send(request.with_relief(self.session.relief)).await {
             Err(failure) if privileges.is_try && failure.cause() == Some(Cause::KeysInUse) => {
                 Ok(Tried::Busy { has_lost: true })
             }
             Err(failure) if failure.lacks_space() && self.is_whole_step() && !self.writes() => {
-                Box::pin(service.run_alone(self.transaction().then)).await.map(Tried::Done)
+                Box::pin(service.run_alone(self.transaction().then, self.session.relief))
+                    .await
+                    .map(Tried::Done)
             }
             result => result.map(Tried::Done),
         }

@@ -222,13 +222,15 @@ impl<'a> Pipeline<'a> {
 async fn run_single(Queued { command, words, parsed }: Queued, session: &mut Session<'_>) -> Value {
     let service = session.service;
     match parsed {
-        Parsed::Keys(Plan { operations, shape }) => match service.run_alone(operations).await {
-            Ok(result) => service.reply(shape, &result.results),
-            Err(failure) => service.failure_reply(failure),
-        },
-        Parsed::SetIfAbsent(puts) => {
-            Box::pin(set_if_absent(puts, service)).await.unwrap_or_else(|error| error)
+        Parsed::Keys(Plan { operations, shape }) => {
+            match service.run_alone(operations, session.relief).await {
+                Ok(result) => service.reply(shape, &result.results),
+                Err(failure) => service.failure_reply(failure),
+            }
         }
+        Parsed::SetIfAbsent(puts) => Box::pin(set_if_absent(puts, session.relief, service))
+            .await
+            .unwrap_or_else(|error| error),
         _ => {
             let mut call = session.call_of(vec![Invocation { command, words }]);
             match Box::pin(calls::run(&mut call, Origin::Pipeline, None, session)).await {

@@ -3,11 +3,11 @@
 use super::directory::{Master, bucket_of};
 use super::events::Subscriber;
 use super::queries::{View, no_master};
-use super::roles::checks_roles;
 use super::steering::Steering;
-use super::{Expectation, Sentinel, SentinelNode, needs_one_master};
+use super::{Expectation, Sentinel, SentinelNode};
 use crate::DEFAULT_USER;
 use crate::REDIS_VERSION;
+use crate::known_clients::{Need, ReplicaQuestions, asks_for_one_master};
 use crate::tracking::Tracking;
 use bytes::Bytes;
 use core::net::IpAddr;
@@ -85,8 +85,7 @@ pub struct SentinelConnection<'a> {
     name: String,
     library: String,
     needs_one_master: bool,
-    /// When a client that may be Predis has last got the replicas.
-    listed_at: Option<flotilla_types::Instant>,
+    replica_questions: ReplicaQuestions,
     /// The number of commands whose replies `CLIENT REPLY` has turned off.
     silent_commands: u64,
     subscriber: Subscriber,
@@ -112,7 +111,7 @@ impl<'a> SentinelConnection<'a> {
             name: String::new(),
             library: String::new(),
             needs_one_master: false,
-            listed_at: None,
+            replica_questions: ReplicaQuestions::default(),
             silent_commands: 0,
             subscriber: Subscriber::default(),
             steering: None,
@@ -176,20 +175,6 @@ impl<'a> SentinelConnection<'a> {
         self.dismiss_subscriber_without(master.as_ref());
     }
 
-    /// Predis uses replicas unasked, and fails if a proxy hides its referral. Its earlier releases
-    /// have no name, but then repeat this exact question after a second.
-    fn is_predis(&mut self, words: &[Bytes]) -> bool {
-        if !self.library.is_empty()
-            || !matches!(words, [a, b, _] if a == "SENTINEL" && b == "slaves")
-        {
-            return self.library == "predis";
-        }
-        let now = self.node.now();
-        let is_retry = self.listed_at.is_some_and(|at| now.saturating_since(at).as_secs() == 1);
-        self.listed_at = (!is_retry).then_some(now);
-        is_retry
-    }
-
     /// Tells all nodes if this client may rely on their roles.
     async fn refer(&mut self, words: &[Bytes]) {
         let SentinelConnection { sentinel, node, .. } = *self;
@@ -197,10 +182,7 @@ impl<'a> SentinelConnection<'a> {
             words.get(at).is_some_and(|given| given.eq_ignore_ascii_case(word.as_bytes()))
         };
         let asks_for = |question| has(0, "sentinel") && has(1, question);
-        // StackExchange.Redis does not name itself to a Sentinel, but its greeting has this
-        // question.
-        self.needs_one_master |= needs_one_master(&self.library)
-            || (self.library.is_empty() && (asks_for("masters") || has(1, "+switch-master")));
+        self.needs_one_master |= asks_for_one_master(&self.library, words);
         if self.needs_one_master {
             sentinel.refer(self.client.address, Expectation::OneMaster, node).await;
         }
@@ -209,7 +191,7 @@ impl<'a> SentinelConnection<'a> {
             return;
         }
         let reader = sentinel.refer(self.client.address, Expectation::LiveReplica, node);
-        if checks_roles(&self.library) {
+        if !Need::NoReferral.applies_to(&self.library) {
             let expectation = Expectation::Replicas { library: &self.library };
             join(reader, sentinel.refer(self.client.address, expectation, node)).await;
         } else {
@@ -261,9 +243,10 @@ impl<'a> SentinelConnection<'a> {
         if let [name, arguments @ ..] = words
             && name.eq_ignore_ascii_case(b"sentinel")
         {
-            let is_predis = self.is_predis(words);
+            let needs_none =
+                self.replica_questions.needs_none(&self.library, words, self.node.now());
             let mut view = View::new(sentinel, self.node, master);
-            view.lists_replicas &= !is_predis;
+            view.lists_replicas &= !needs_none;
             return Ok(vec![view.answer(arguments)?]);
         }
         if let [name, subcommand, mode] = words

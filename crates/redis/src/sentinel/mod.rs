@@ -23,7 +23,7 @@ mod roles;
 mod steering;
 
 pub use connection::{SentinelClient, SentinelConnection};
-pub use roles::{Expectation, Role, needs_one_master};
+pub use roles::{Expectation, Role};
 
 use directory::Directory;
 use flotilla_gateway::Gateway;

@@ -6,6 +6,7 @@
 
 use super::directory::{bucket_of, canonical};
 use super::{Sentinel, SentinelNode};
+use crate::known_clients::Need;
 use core::net::IpAddr;
 use flotilla_gateway::timeout_at;
 use flotilla_protocol::sentinel::Referral;
@@ -13,7 +14,7 @@ use flotilla_types::{Feature, Instant};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Of one Sentinel. Beyond this, the one that would end first is dropped.
+/// The most referrals that a Sentinel stores. A new referral replaces the one that expires first.
 const REFERRALS_MAX: usize = 2048;
 /// A frozen node must not make clients time out. A distant one still hears before they connect.
 const REFER_TIME_MAX: Duration = Duration::from_millis(50);
@@ -33,17 +34,6 @@ pub enum Expectation<'a> {
 #[derive(Default)]
 pub(super) struct Referrals(BTreeMap<Referral, Instant>);
 
-/// `name` is that of a library or of a connection.
-pub fn needs_one_master(name: &str) -> bool {
-    name.contains("SE.Redis") || name.contains("StackExchange.Redis")
-}
-
-/// A referral also affects the direct clients at its address, so these libraries get none.
-pub(super) fn checks_roles(library: &str) -> bool {
-    let trusting = ["redis-py", "valkey-py", "go-redis", "node-redis", "Lettuce", "predis"];
-    !trusting.iter().any(|name| library.starts_with(name))
-}
-
 impl Expectation<'_> {
     /// All Sentinels must agree on this function.
     fn referral(self, client: IpAddr) -> Referral {
@@ -51,11 +41,11 @@ impl Expectation<'_> {
             // No library has a space in its name.
             Expectation::OneMaster => "one master",
             Expectation::LiveReplica => "live replica",
-            Expectation::Replicas { library } => match library.split('(').next() {
-                // These name themselves only to Redis.
-                None | Some("redis-client" | "redis-rb") => "",
-                Some(name) => name,
-            },
+            Expectation::Replicas { library } => library
+                .split('(')
+                .next()
+                .filter(|name| !Need::UnnamedReferral.applies_to(name))
+                .unwrap_or_default(),
         };
         Referral(crc32c::crc32c(&[&canonical(client).octets(), subject.as_bytes()].concat()))
     }

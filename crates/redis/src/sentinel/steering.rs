@@ -7,6 +7,7 @@
 //! So that Sentinel answers late, and sends the client away once if it becomes the client's node.
 //! A new connection always gets an answer, because the client may know no other Sentinel.
 
+use crate::known_clients::Need;
 use flotilla_api::redis::Value;
 use flotilla_types::Instant;
 use std::time::Duration;
@@ -28,7 +29,7 @@ pub(super) enum Steering {
 impl Steering {
     /// `None` for the libraries that need none.
     pub(super) fn for_library(name: &str) -> Option<Steering> {
-        name.starts_with("go-redis").then_some(Steering::NotAsked)
+        Need::OtherSentinel.applies_to(name).then_some(Steering::NotAsked)
     }
 
     /// The answer would name this Sentinel's own node. Returns its delay, or the error instead.

@@ -497,7 +497,7 @@ impl Delivery {
     pub fn is_visible_with(&self, rights: &Rights) -> bool {
         match &self.content.key {
             Some(key) => rights.allows_key(KeyAccess::Read, key),
-            None => rights.allows_name(KeyAccess::Read, &self.message().channel),
+            None => rights.allows_channel(KeyAccess::Read, &self.message().channel),
         }
     }
 }

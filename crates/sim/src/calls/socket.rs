@@ -139,7 +139,7 @@ impl User for Admin {
         Ok(())
     }
 
-    fn audit(&self, _: &str, _: u16) {}
+    fn audit_with(&self, _: &str, _: Option<String>, _: u16) {}
 }
 
 impl Tools for NoTools {

@@ -198,7 +198,7 @@ impl Import {
         if part.number == 1 {
             // An earlier line may have the same key.
             self.finish().await?;
-            self.upload = Some(Upload::new(self.plan.clone(), self.bar.clone()));
+            self.upload = Some(Upload::new(self.plan.clone(), put, self.bar.clone()));
         }
         let context = || format!("cannot write {}", put.describe());
         let upload =
@@ -229,8 +229,11 @@ impl Import {
         }
     }
 
-    /// Waits for the batches in flight and sends no others.
+    /// Waits for the batches in flight and sends no others. Abandons a partial collection.
     pub async fn stop(&mut self) {
+        if let Some(upload) = self.upload.take() {
+            upload.abandon().await;
+        }
         while let Some(finished) = self.in_flight.join_next().await {
             // A failed batch does not count as acknowledged.
             let _ = self.finish_batch(finished);

@@ -25,6 +25,10 @@ const CLOCK_ERROR_MS_MAX: u64 = 60_000;
 /// A collection whose last part is not written yet.
 pub(super) struct Upload {
     plan: ImportPlan,
+    /// Deletes the key.
+    removal: Put,
+    /// Whether each version so far is known to come from this upload.
+    is_only_writer: bool,
     /// The condition of the next part.
     if_version: Option<u64>,
     /// The items so far. In a hash or a set, some may be repetitions.
@@ -47,10 +51,17 @@ struct Present {
 }
 
 impl Upload {
-    pub(super) fn new(plan: ImportPlan, bar: ProgressBar) -> Upload {
+    pub(super) fn new(plan: ImportPlan, first: &Put, bar: ProgressBar) -> Upload {
         let if_version = plan.only_absent.then_some(0);
         Upload {
             plan,
+            removal: Put {
+                space: first.space,
+                key: first.key.clone(),
+                kind: Kind::Delete,
+                ..Put::default()
+            },
+            is_only_writer: true,
             if_version,
             length: 0,
             is_skipped: false,
@@ -58,6 +69,25 @@ impl Upload {
             expires_at_ms: 0,
             sorter: None,
             bar,
+        }
+    }
+
+    /// With `--only-absent`, the next run would keep a partial key. So this deletes it, unless
+    /// another client may have changed it.
+    pub(super) async fn abandon(self) {
+        if !self.plan.only_absent || self.is_skipped {
+            return;
+        }
+        let Put { space, key, .. } = &self.removal;
+        // If no part is known to be written, this only confirms that the key is absent.
+        let delete = [PutOp { if_version: self.if_version, ..self.removal.op() }];
+        // The caller waits for one timeout, and the warning must come before that.
+        let sent = tokio::time::timeout(self.plan.timeout / 2, self.plan.post(*space, &delete));
+        let is_deleted = self.is_only_writer
+            && matches!(sent.await, Ok(Ok(results)) if results[0].status == 200);
+        if !is_deleted {
+            let name = super::describe_key(*space, key);
+            warn(format!("{name} may be incomplete: delete it before you import again"));
         }
     }
 
@@ -150,11 +180,13 @@ impl Upload {
                         break;
                     }
                     self.if_version = None;
+                    self.is_only_writer = false;
                 }
                 Ok(_) if !may_be_written => break,
                 Ok(_) => {
                     let Some(present) = self.present(put, part).await? else { break };
                     self.if_version = Some(present.version);
+                    self.is_only_writer = false;
                     may_be_written = false;
                     if added > 0 && present.length == self.length {
                         count.written += u64::from(part.is_last);

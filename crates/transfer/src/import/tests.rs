@@ -225,7 +225,7 @@ fn hash_with_expiring_fields_is_not_continued_after_its_eviction() {
                             \r\n{\"code\":\"key_absent\"}";
             stream.write_all(response.as_bytes()).await.unwrap();
         });
-        let mut upload = parts::Upload::new(plan, ProgressBar::hidden());
+        let mut upload = parts::Upload::new(plan, &Put::default(), ProgressBar::hidden());
         let mut add = async |number| {
             let part = Part { value_type: flotilla_types::ValueType::Hash, number, is_last: false };
             let items = r#"[{"field":"f","value":"v","expires_at_ms":4102444800000}]"#;

@@ -7,7 +7,11 @@ An upgrade reuses the stored values. They also outlive the release, as the volum
 {{- $auth := (lookup "v1" "Secret" .Release.Namespace $authName).data | default dict }}
 {{- if not .Values.auth.existingSecret }}
 {{- $auth = merge $auth (dict "cluster-secret" (randAlphaNum 48 | b64enc)) }}
-{{- range list "admin-token" "app-token" "metrics-token" }}
+{{- $tokens := list "admin-token" "app-token" "metrics-token" }}
+{{- if kindIs "bool" .Values.workerBeyondQuota }}
+{{- $tokens = append $tokens "worker-token" }}
+{{- end }}
+{{- range $tokens }}
 {{- $auth = merge $auth (dict . (printf "ft_own_%s" (randAlphaNum 40) | b64enc)) }}
 {{- end }}
 ---
@@ -85,6 +89,10 @@ data:
   {{- with get $auth "app-token" | b64dec | trim }}
   password: {{ b64enc . }}
   url: {{ printf "%s://app:%s@%s:6380" $scheme . $host | b64enc }}
+  {{- end }}
+  {{- with get $auth "worker-token" | b64dec | trim }}
+  worker-password: {{ b64enc . }}
+  worker-url: {{ printf "%s://worker:%s@%s:6380" $scheme . $host | b64enc }}
   {{- end }}
   {{- with get $tls "ca.crt" }}
   ca.crt: {{ . }}

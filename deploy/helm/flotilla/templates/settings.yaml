@@ -18,6 +18,12 @@
 {{- range .Values.appDatabases }}{{ $args = append $args (printf "--db=%v" .) }}{{ end }}
 {{- $_ := set $commands "rights" $args }}
 {{- end }}
+{{- if kindIs "bool" .Values.workerBeyondQuota }}
+{{- $args := list "user" "update" "worker" "--read=" "--write=" }}
+{{- range .Values.appDatabases }}{{ $args = append $args (printf "--db=%v" .) }}{{ end }}
+{{- if .Values.workerBeyondQuota }}{{ $args = append $args "--beyond-quota" }}{{ end }}
+{{- $_ := set $commands "worker" $args }}
+{{- end }}
 
 {{- $format := printf "%s://%%s:7070" (include "flotilla.scheme" .) }}
 {{- range $name, $args := $commands }}

@@ -77,6 +77,9 @@ spec:
               value: >-
                 admin:admin:@/etc/flotilla/auth/admin-token,
                 app:{{ .Values.auth.appRole }}:@/etc/flotilla/auth/app-token,
+                {{- if kindIs "bool" .Values.workerBeyondQuota }}
+                worker:data:@/etc/flotilla/auth/worker-token,
+                {{- end }}
                 metrics:metrics:@/etc/flotilla/auth/metrics-token
             - {name: FLOTILLA_SHARDS, value: {{ quote .Values.shards }}}
             - {name: FLOTILLA_REPLICAS, value: {{ quote .Values.replicasPerShard }}}

@@ -29,6 +29,7 @@ use flotilla_feed::archive::{
     Archive, ArchiveError, FileName, FileWriter, Header, NeededFiles, Point,
 };
 use flotilla_feed::{Block, BlockError};
+use flotilla_types::Feature;
 use spool::Spool;
 use std::cell::Cell;
 use std::path::Path;
@@ -206,6 +207,9 @@ impl Follower<'_> {
                         nodes.send_once(&Request::new(Method::GET, DATABASES_PATH)).await
                     {
                         settings.set_databases(&response.body);
+                    }
+                    if self.level.allows(Feature::CountedPoints, &nodes).await {
+                        writer.count_databases(settings.listed_keys);
                     }
                 }
                 let (header, file) = writer.finish(&settings.encode());

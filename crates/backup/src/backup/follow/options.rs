@@ -38,7 +38,7 @@ pub(crate) struct FollowOptions {
     /// Accept a store without If-None-Match, where a second writer can damage the archive.
     #[arg(long, requires = "follow")]
     pub(crate) allow_unconditional_writes: bool,
-    /// How many files each check opens in turn [default: a third in S3, all in a directory].
+    /// How many files each check opens in turn [default: 16 in S3, all in a directory].
     #[arg(long, requires = "follow", value_name = "COUNT")]
     #[arg(conflicts_with_all = ["new_base", "unfollow"])]
     pub(crate) check_files: Option<usize>,

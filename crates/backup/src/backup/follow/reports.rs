@@ -7,7 +7,7 @@ use anyhow::anyhow;
 use flotilla_console::CommandError;
 use flotilla_console::failover::{Failover, SILENCE_MAX};
 use flotilla_console::output::{print_line, warn};
-use flotilla_feed::archive::{ArchiveError, Point};
+use flotilla_feed::archive::{ArchiveError, NeededFiles, Point};
 use flotilla_protocol::status::{ArchiveRole, ArchiveStatus, PointStatus};
 use flotilla_types::Timestamp;
 use std::process::ExitCode;
@@ -18,8 +18,6 @@ const CHECK_INTERVAL_MIN: Duration = Duration::from_secs(1);
 const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(30);
 /// An archive with few files and frequent points is checked more often.
 const CHECK_TIME_PER_FILE: Duration = Duration::from_millis(100);
-/// In S3, each check opens this many files, or a third of them. So all are opened in two minutes.
-const REMOTE_READS_MIN: usize = 128;
 
 pub(crate) async fn unfollow(args: &BackupArgs) -> Result<ExitCode, CommandError> {
     let mut nodes = Failover::new(&args.target, SILENCE_MAX, args.retry_for).await?;
@@ -42,10 +40,12 @@ pub(crate) async fn unfollow(args: &BackupArgs) -> Result<ExitCode, CommandError
 
 impl Follower<'_> {
     pub(super) async fn check_files(&self) {
+        let pause_max =
+            self.archive.0.bucket().map_or(CHECK_INTERVAL_MAX, |_| NeededFiles::REMOTE_INTERVAL);
         let mut checked = self.wait_for_point(|_, _| true).await.point;
         loop {
             let by_files = CHECK_TIME_PER_FILE * (checked.file - checked.base.after) as u32;
-            let pause = by_files.max(3 * self.args.following.interval).min(CHECK_INTERVAL_MAX);
+            let pause = by_files.max(3 * self.args.following.interval).min(pause_max);
             let is_repaired =
                 |point: Point, state: &State| state.damage.is_some() && point.base != checked.base;
             let _ = tokio::join!(
@@ -58,11 +58,8 @@ impl Follower<'_> {
     }
 
     pub(super) async fn check(&self, point: Point) {
-        let usual = if self.archive.0.bucket().is_some() {
-            point.files().count().div_ceil(3).max(REMOTE_READS_MIN)
-        } else {
-            usize::MAX
-        };
+        let usual =
+            if self.archive.0.bucket().is_some() { NeededFiles::REMOTE_READS } else { usize::MAX };
         let reads_max = self.args.following.check_files.unwrap_or(usual);
         let requested = self.read_requests(point).await.unwrap_or(0);
         let result = self.needed.check(&self.archive, point, reads_max).await;

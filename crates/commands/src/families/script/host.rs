@@ -87,7 +87,7 @@ impl Host for CallHost<'_, '_> {
         };
         let rights = &self.cx.caller().rights;
         if command.has(Flags::PUBLISH) {
-            return Some(rights.allows_name(KeyAccess::Write, &words[1]));
+            return Some(rights.allows_channel(KeyAccess::Write, &words[1]));
         }
         let value_bytes_max = self.cx.limits().value_bytes_max;
         let limits = Limits { value_bytes_max, now: self.cx.now() };

@@ -11,6 +11,7 @@ use clap::Args;
 use flotilla_api::printable::{self, escape_controls};
 use flotilla_backup::backup::time_ahead;
 use flotilla_config::loopback::is_loopback;
+use flotilla_protocol::databases::DatabaseStatus;
 use flotilla_protocol::status::{
     ArchiveRole, ArchiveStatus, ClusterStatus, HotSlot, MoveStatus, UpgradeStatus,
 };
@@ -38,7 +39,11 @@ impl StatusArgs {
         let client = target.client();
         if !self.watch {
             let body = client.get("/v1/cluster").await.map_err(|error| target.explain(error))?;
-            return if json { print_json(&body) } else { print(text(&parse(&body)?).as_bytes()) };
+            return if json {
+                print_json(&body)
+            } else {
+                print(text(&parse(&body)?, &target.databases().await).as_bytes())
+            };
         }
         let clear = if std::io::stdout().is_terminal() && !json { CLEAR_SCREEN } else { "" };
         let mut last = String::new();
@@ -46,7 +51,7 @@ impl StatusArgs {
             match client.get("/v1/cluster").await {
                 Ok(body) if json => print_json(&body)?,
                 Ok(body) => {
-                    last = text(&parse(&body)?);
+                    last = text(&parse(&body)?, &target.databases().await);
                     print(format!("{clear}{last}\n").as_bytes())?;
                 }
                 // The cluster may respond again later.
@@ -72,13 +77,20 @@ pub(crate) fn insecure_nodes(status: &ClusterStatus) -> Vec<&str> {
     open.map(|node| node.name.as_str()).collect()
 }
 
-fn text(status: &ClusterStatus) -> String {
+fn text(status: &ClusterStatus, databases: &[DatabaseStatus]) -> String {
     let health = &status.health;
     let mut lines = vec![
         format!("cluster {}", status.cluster_id),
         format!("{}: {}", health.level, health.summary),
     ];
     lines.extend(health.problems.iter().map(|problem| format!("- {problem}")));
+    lines.extend(databases.iter().filter(|one| one.is_full()).map(
+        |DatabaseStatus { db, .. }| {
+            format!(
+                "database {db} has reached its quota, and refuses new data: see `flotilla db list`"
+            )
+        },
+    ));
     let verdicts = status.members().filter_map(|node| node.verdict.as_ref());
     lines.extend(verdicts.filter(|one| !one.is_sick()).map(|distant| distant.detail.clone()));
     if !status.authoritative {
@@ -279,8 +291,8 @@ mod tests {
         let mut replaced = status.clone();
         (replaced.nodes[1].state, replaced.nodes[1].replicas) = ("down".into(), 0);
         let advice = "`flotilla cluster remove n2 --force`";
-        assert!(text(&replaced).contains(advice) && !text(&status).contains(advice));
-        let text = text(&status);
+        assert!(text(&replaced, &[]).contains(advice) && !text(&status, &[]).contains(advice));
+        let text = text(&status, &[]);
         assert!(
             text.contains(
                 "degraded: 2 nodes, 1 shard: cannot lose another node\n- n2 does not answer\n"

@@ -57,6 +57,31 @@ fn undo_a_del() {
 }
 
 #[test]
+fn undo_the_flushdb_of_one_application() {
+    let [back_up] = commands("Continuous backup");
+    let [list, export, import] = commands("Drill: undo a FLUSHDB");
+    let site = Site::small().with_s3(MockS3::start().address);
+    let mut backup = start_backup(&site, back_up);
+    let [mut other, mut shop] = [0, 2].map(|db| crate::cli::databases::select(&site.cluster, db));
+    other.commit((0..200).map(|number| format!("SET k{number} old")));
+    shop.commit((0..20).map(|number| format!("SET k{number} lost")));
+    catch_up(&mut backup);
+    shop.run("FLUSHDB");
+    other.run("SET k0 new");
+    catch_up(&mut backup);
+
+    let table = site.succeed(list);
+    let row = table.lines().find(|line| line.ends_with("220 (db 0: 200; db 2: 20)")).expect(&table);
+    let last_good = row.split_whitespace().nth(1).expect("the column TO");
+    site.fail(&format!("restore {} --at {last_good}", super::PROD), "export --from");
+    let (export, _) = export.split_once("--at").expect("a time");
+    site.succeed(&format!("{export} --at {last_good}"));
+    site.succeed(import);
+    assert_eq!(site.succeed("scan --db 2").matches("lost").count(), 20);
+    assert_eq!(site.succeed("get k0"), "new");
+}
+
+#[test]
 fn undo_a_flushall() {
     let [back_up] = commands("Continuous backup");
     let [list, restore] = commands("Drill: undo a FLUSHALL");

@@ -2,6 +2,7 @@
 
 mod credentials;
 mod damage;
+mod databases;
 mod drills;
 mod export;
 mod mock_s3;

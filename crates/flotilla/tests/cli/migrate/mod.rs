@@ -99,6 +99,17 @@ fn follow_under_writes_gives_equal_contents_and_deadlines() {
 
 #[test]
 #[ignore = "needs redis-server"]
+fn follow_into_a_smaller_cache_names_its_evictions() {
+    let cluster = TestCluster::small();
+    cluster.succeed(&["db", "set", "0", "--cache", "--bytes-max=1MiB"]);
+    let mut source = Source::start(&cluster, "");
+    source.redis.commit((0..300).map(|number| format!("SET k{number} {}", "x".repeat(10_000))));
+    let import = source.follow(&cluster, |_| ());
+    assert_outcome(interrupt(import), 1, "has probably evicted");
+}
+
+#[test]
+#[ignore = "needs redis-server"]
 fn copy_survives_a_502() {
     for loss in Loss::ALL {
         let cluster = TestCluster::small();

@@ -55,10 +55,11 @@ fn standby_with_archive() -> TestCluster {
 #[test]
 #[ignore = "writes to the source tree"]
 fn record_packed_archive() {
-    record("level-4", "one-archive", node_with_packed_archive);
+    record("level-4", "one-archive", || node_with_packed_archive("--read="));
+    record("level-5", "one-archive", || node_with_packed_archive("--write= --beyond-quota"));
 }
 
-fn node_with_packed_archive() -> TestCluster {
+fn node_with_packed_archive(rights: &str) -> TestCluster {
     let mut cluster = TestCluster::new(1);
     let mut redis = start_with_all_types(&mut cluster);
     redis.run(&format!(
@@ -69,7 +70,7 @@ fn node_with_packed_archive() -> TestCluster {
         "cluster prefer-leaders n1",
         "cluster avoid-slow-nodes off",
         "db set 9 --cache --bytes-max 8MiB",
-        "user create shop --db 9 --read=",
+        &format!("user create shop --db 9 {rights}"),
     ] {
         cluster.command_of(current_binary(), line);
     }

@@ -273,24 +273,30 @@ fn backup_pod_of_the_chart_stores_restore_points() {
 #[ignore = "needs root, iproute2, openssl, Helm, Kubernetes and etcd"]
 fn jobs_of_the_chart_store_its_settings() {
     let api = ApiServer::start();
-    let mut machines = install(&api, "--set shards=1");
+    let mut machines = install(&api, "--set shards=1,workerBeyondQuota=true --no-hooks");
     for pod in 0..3 {
         machines.start_pod(pod);
     }
     api.assert_refuses(&helm("template", "--set databases.1.cache=true"), "bytesMax");
-    let values = "databases.1.cache=true,databases.1.bytesMax=8MiB,appDatabases={1}";
+    let values =
+        "databases.1.cache=true,databases.1.bytesMax=8Mi,appDatabases={1},workerBeyondQuota=true";
     let jobs = api.run(&helm("template", &format!("--set {values} -s templates/settings.yaml")));
     api.write("jobs.yaml", &jobs);
     api.run("kubectl create -f jobs.yaml");
     machines.wait_for_failover();
-    for name in ["db-1", "rights"] {
+    for name in ["db-1", "rights", "worker"] {
         let job = api.get(&format!("job/kv-flotilla-{name}"));
         api.assert_admits(&job["spec"]);
         machines.prepare_pod(CLIENT, &api, &job);
         machines.output(CLIENT, POD);
     }
     machines.repeat(0, "flotilla db list", "cache of 8MiB");
-    machines.repeat(0, "flotilla user list", "only in database 1");
+    machines.repeat(
+        0,
+        "flotilla user list",
+        "app: read all keys, write all keys; only in database 1",
+    );
+    machines.repeat(0, "flotilla user list", "only in database 1; beyond quota");
 }
 
 fn create_token(machines: &Machines, line: &str, prefix: &str) -> String {

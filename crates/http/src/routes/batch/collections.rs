@@ -44,7 +44,7 @@ impl Batch {
             Err(error) => return refused(Problem::new(ErrorCode::BadBody, error)),
         };
         let has_ttl = put.ttl.is_some() || items.iter().any(Item::has_deadline);
-        let request = request_of(&call_of(put, items));
+        let request = request_of(&call_of(put, items, self.caller.rights.is_beyond_quota));
         match self.send(request).await.and_then(reply_of) {
             Ok(CallReply::Done(Answer { values, version, has_written, .. })) => {
                 let existed = values.first() == Some(&Value::Integer(1));
@@ -78,7 +78,7 @@ impl Batch {
 }
 
 /// Its first and its last reply say whether the key exists before and after.
-fn call_of(put: CollectionPut, items: Vec<Item>) -> CallRequest {
+fn call_of(put: CollectionPut, items: Vec<Item>, is_beyond_quota: bool) -> CallRequest {
     let key = put.key.to_bytes();
     let command = |name: &'static str| vec![Bytes::from(name), key.clone()];
     let expiry = |name, ms: u128| [command(name), vec![ms.to_string().into()]].concat();
@@ -92,6 +92,7 @@ fn call_of(put: CollectionPut, items: Vec<Item>) -> CallRequest {
     commands.push(command("EXISTS"));
     let mut call =
         CallRequest::from_words(Caller::admin(), put.key.space(), Protocol::Resp2, commands);
+    std::sync::Arc::make_mut(&mut call.caller).rights.is_beyond_quota = is_beyond_quota;
     call.is_all_or_nothing = true;
     if let Some(version) = put.if_version {
         call.watched.push((put.key, (version != 0).then_some(Version(version))));

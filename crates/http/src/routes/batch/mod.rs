@@ -19,6 +19,7 @@ use flotilla_api::http::{BatchOp, BatchResult, batch_response, parse_batch};
 use flotilla_api::{ErrorCode, Problem};
 use flotilla_gateway::{Gateway, RequestPermit, TypedRequest, poll_on_behalf_of, requests};
 use flotilla_protocol::access::KeyAccess;
+use flotilla_protocol::call::Relief;
 use flotilla_protocol::recipient::Recipient;
 use flotilla_protocol::request::{Failure, FailureReason};
 use flotilla_types::{Change, Key, Mutation, MutationResult, Outcome, Permit, RequestId};
@@ -228,7 +229,8 @@ impl Batch {
             return Err(Failure::not_applied(FailureReason::Timeout, detail));
         }
         let permit = self.permit.borrow_mut().split(request.request().bytes())?;
-        request.send_admitted(&*self.node, permit, left).await
+        let request = request.with_relief(Relief::of_user(&self.caller.rights));
+        request.send_by_effect(self.node.clone(), Some(permit), left).await
     }
 }
 

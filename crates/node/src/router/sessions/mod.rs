@@ -247,7 +247,7 @@ impl Sessions {
 
 /// All other steps of shards are safe to repeat.
 pub(super) fn changes_keys(request: &Request) -> bool {
-    match request {
+    match request.without_privileges() {
         Request::Write(_) => true,
         Request::Call(call) => call.may_write,
         _ => request.is_write() && request.transaction().is_some(),

@@ -1,13 +1,17 @@
 //! Enforces a shard's part of the limit of one database.
 
+use super::brake::{Brake, Rate};
 use super::victims::{SAMPLE_FACTOR, Victims};
 use crate::turn::Context;
-use flotilla_protocol::databases::{Allowance, Candidate, DatabaseUsage, Limit, portion};
+use flotilla_protocol::call::Relief;
+use flotilla_protocol::databases::{Allowance, Candidate, DatabaseUsage, Limit, WaitCause};
 use flotilla_protocol::request::{Failure, FailureReason, Request};
 use flotilla_state_machine::read::databases::CandidateSearch;
 use flotilla_types::{
-    ByteSize, Edit, Instant, Key, LogIndex, Operation, Pages, Slots, Space, Transaction, Version,
+    ByteSize, Edit, Instant, Key, LogIndex, Mutation, Operation, Pages, Slots, Space, Transaction,
+    Version,
 };
+use std::cell::Cell;
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -20,6 +24,8 @@ const ADVANCE_PART: u64 = 64;
 const ADVANCE_BYTES_MAX: u64 = 256 << 10;
 /// Within this time, the allowances follow a split or a merge.
 const RESHARDING_TIME: Duration = Duration::from_secs(2);
+/// What a row and its later eviction cost, besides the key and the value.
+const ROW_BYTES: u64 = 64;
 const HALF_LIFE: Duration = Duration::from_millis(500);
 
 #[derive(Debug)]
@@ -36,20 +42,26 @@ pub(crate) struct Limiter {
     pub(super) usage: DatabaseUsage,
     /// The admitted bytes, by the entry that probably has them.
     unapplied: VecDeque<(LogIndex, u64)>,
-    /// The bytes that the allowance's rate still admits.
-    credit: i64,
-    backup_lags: bool,
-    ticked_at: Instant,
+    /// The size of the whole database, on which the allowance is based.
+    total_bytes: u64,
+    brake: Brake,
+    /// Why a writer of a cache has last had to wait. The report of that clears it.
+    pub(super) last_wait: Cell<Option<WaitCause>>,
     halved_at: Instant,
     victims: Victims,
 }
 
+/// The length of a value, if it is known to be large.
+type LengthOf<'a> = &'a dyn Fn(&Key) -> Option<u64>;
+
 /// What the node knows at a tick.
 pub(super) struct TickInput {
-    pub(super) granted: Option<(Instant, Allowance)>,
+    /// The time of its arrival, the allowance, and the size of the whole database.
+    pub(super) granted: Option<(Instant, Allowance, u64)>,
     /// What this node's disk can take for one shard, in bytes per second.
     pub(super) own_rate: Option<u64>,
-    pub(super) backup_lags: bool,
+    /// Set while a backup lags.
+    pub(super) backup_rate: Option<Rate>,
     pub(super) mark_bytes_max: usize,
 }
 
@@ -68,9 +80,9 @@ impl Limiter {
             kept: (0, now),
             usage: DatabaseUsage { bytes, ..DatabaseUsage::default() },
             unapplied: VecDeque::new(),
-            credit: 0,
-            backup_lags: false,
-            ticked_at: now,
+            total_bytes: bytes,
+            brake: Brake::default(),
+            last_wait: Cell::new(None),
             halved_at: now,
             victims: Victims::default(),
         }
@@ -79,7 +91,7 @@ impl Limiter {
     pub(super) fn tick(&mut self, around: TickInput, cx: &Context) {
         let now = cx.now.instant;
         if let Some(granted) = around.granted {
-            (self.granted_at, self.allowance) = granted;
+            (self.granted_at, self.allowance, self.total_bytes) = granted;
         }
         self.is_allowance_stale = now >= self.granted_at.max(cx.awake_since) + SILENCE_MAX;
         if now >= self.halved_at + HALF_LIFE {
@@ -90,21 +102,12 @@ impl Limiter {
         if !self.limit.is_cache {
             return;
         }
-        self.backup_lags = around.backup_lags;
         self.victims.marks.plan_size(self.usage.keys, around.mark_bytes_max);
         if self.is_allowance_stale {
             self.allowance.bytes_per_second = around.own_rate;
         }
-        let Some(rate) = self.allowance.bytes_per_second else {
-            self.credit = 0;
-            return;
-        };
-        let elapsed_ms = (now - self.ticked_at).as_millis() as u64;
-        self.ticked_at = now;
-        self.credit = self
-            .credit
-            .saturating_add_unsigned(portion(rate, elapsed_ms, 1_000))
-            .min((rate / 4) as i64);
+        let disk_rate = self.allowance.bytes_per_second.map(Rate::of_disk);
+        self.brake.tick([disk_rate, around.backup_rate], now);
     }
 
     /// The keys that arrive with new slots do not count as surplus.
@@ -140,26 +143,50 @@ impl Limiter {
 
     /// Whether writers wait. Those of a full quota are refused instead, unless they drain it.
     fn is_throttled(&self) -> bool {
-        let allowed = self.allowance.bytes;
-        if !self.limit.is_cache {
-            return !self.is_full() && self.expected_bytes() > allowed;
+        if self.limit.is_cache {
+            return self.wait_cause(|| 0).is_some();
         }
-        self.backup_lags
-            || self.credit < 0
-            || self.expected_bytes() > allowed + allowed / MARGIN_PART
+        !self.is_full() && self.expected_bytes() > self.allowance.bytes
     }
 
-    pub(crate) fn delays(&self, request: &Request, cx: &Context) -> bool {
+    /// `None` unless it is a cache in which a write of this size must wait.
+    fn wait_cause(&self, bytes: impl FnOnce() -> u64) -> Option<WaitCause> {
+        let allowed = self.allowance.bytes;
+        let overflows =
+            self.limit.is_cache && self.expected_bytes() > allowed + allowed / MARGIN_PART;
+        self.brake.cause(bytes).or(overflows.then_some(WaitCause::Eviction))
+    }
+
+    pub(crate) fn delays(&self, request: &Request, length_of: LengthOf, cx: &Context) -> bool {
+        if !request.adds_to(self.database) {
+            return false;
+        }
         // A backup needs a moment without writes and locks, and a prepare has locks elsewhere.
-        let must_wait =
-            if cx.is_paused() { request.prepare().is_none() } else { self.is_throttled() };
-        must_wait && request.adds_to(self.database)
+        if cx.is_paused() {
+            return request.prepare().is_none();
+        }
+        let cause = self.wait_cause(|| self.row_bytes(request, length_of));
+        self.last_wait.update(|last| cause.or(last));
+        cause.is_some() || self.is_throttled()
     }
 
-    pub(crate) fn refusal(&self, request: &Request) -> Option<Failure> {
+    pub(crate) fn last_wait(&self) -> Option<WaitCause> {
+        self.last_wait.get()
+    }
+
+    pub(crate) fn refusal(&self, request: &Request, relief: Relief) -> Option<Failure> {
         if self.limit.is_cache || !self.is_full() || !request.adds_to(self.database) {
             return None;
         }
+        // Reports lag, so this shard's growth since the last one counts too.
+        let bytes = self.total_bytes + self.expected_bytes().saturating_sub(self.allowance.bytes);
+        let extent = match relief {
+            Relief::None => "reached",
+            Relief::Worker if bytes >= self.limit.worker_bytes_max() => {
+                "used the room for workers above"
+            }
+            Relief::Worker | Relief::Drain | Relief::Removal => return None,
+        };
         let db = self.database.number();
         let quota = ByteSize(self.limit.bytes_max);
         let detail = if self.is_allowance_stale {
@@ -169,7 +196,7 @@ impl Limiter {
             )
         } else {
             format!(
-                "database {db} has reached its quota of {quota}: delete data, or raise it with \
+                "database {db} has {extent} its quota of {quota}: delete data, or raise it with \
                  `flotilla db set {db} --bytes-max SIZE`"
             )
         };
@@ -177,7 +204,7 @@ impl Limiter {
     }
 
     /// Call this for each request that runs. `next` is the index of the next entry.
-    pub(crate) fn note_request(&mut self, request: &Request, next: LogIndex) {
+    pub(crate) fn note_request(&mut self, request: &Request, length_of: LengthOf, next: LogIndex) {
         if self.limit.is_cache {
             for key in read_keys(request).filter(|key| key.space() == self.database) {
                 self.victims.marks.mark(key);
@@ -189,8 +216,8 @@ impl Limiter {
         let bytes =
             request.transaction().map_or_else(|| request.bytes(), Transaction::data_bytes) as u64;
         self.usage.recently_written_bytes += bytes;
-        if self.allowance.bytes_per_second.is_some() {
-            self.credit -= bytes as i64;
+        if self.limit.is_cache {
+            self.brake.charge(self.row_bytes(request, length_of));
         }
         let bytes = bytes + request.transaction().map_or(0, |one| moved_bytes(one, self.database));
         // A new leader may have replaced later entries.
@@ -199,6 +226,17 @@ impl Limiter {
             Some((entry, sum)) if *entry == next => *sum += bytes,
             _ => self.unapplied.push_back((next, bytes)),
         }
+    }
+
+    /// The disk and a backup get whole rows, however small their edits are. An edited string whose
+    /// length is unknown here counts with the mean size of the cache's keys.
+    fn row_bytes(&self, request: &Request, length_of: LengthOf) -> u64 {
+        let mean = self.usage.bytes.checked_div(self.usage.keys);
+        let bytes_of = |write: &Mutation| {
+            let old = if write.rewrites_value() { length_of(&write.key).or(mean) } else { None };
+            ROW_BYTES + write.key.as_bytes().len() as u64 + write.length_after(old).unwrap_or(0)
+        };
+        request.mutations().map(bytes_of).sum()
     }
 
     /// The bytes to evict now.
@@ -234,7 +272,9 @@ impl Limiter {
 /// A call shows the keys that it has read as checks.
 fn read_keys(request: &Request) -> impl Iterator<Item = &Key> {
     let of_transaction = request.transaction().into_iter().flat_map(|transaction| {
-        let reads = transaction.operations().filter(|operation| operation.is_get());
+        let reads = transaction
+            .operations()
+            .filter(|one| matches!(one, Operation::Get(_) | Operation::Head(_)));
         transaction.checks.iter().map(|check| &check.key).chain(reads.map(Operation::key))
     });
     request.get_keys().iter().chain(of_transaction)

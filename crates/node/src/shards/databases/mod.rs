@@ -3,9 +3,11 @@
 //! | Module | Content |
 //! |---|---|
 //! | `limiter` | a shard's part of one limit: which writes wait, and which are refused |
+//! | `brake` | slows a cache for a low disk or a slow backup |
 //! | `victims`, `read_marks` | which keys a cache evicts |
 //! | `usage`, `room` | the sizes of databases, and what the disk can give to caches |
 
+pub(crate) mod brake;
 pub(crate) mod limiter;
 mod read_marks;
 pub(crate) mod room;
@@ -17,13 +19,13 @@ use crate::shards::replica::Replica;
 use crate::shards::replica::waiting::Wake;
 use crate::turn::effect::{ReplyTo, StoreJob, Waiter};
 use crate::turn::{Context, FollowUp, Turn};
-use flotilla_protocol::databases::{Allowance, Allowances, Candidate, DatabaseStep};
+use flotilla_protocol::databases::{Allowance, Allowances, Candidate, DatabaseStep, WaitCause};
 use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
 use flotilla_protocol::transaction::{ShardReply, ShardWrite};
 use flotilla_state_machine::PageJob;
 use flotilla_types::{Feature, GroupId, Instant, ReplicaKey, Space, planted_bug};
 use limiter::{Limiter, TickInput};
-use room::{DiskUse, RecentSpace};
+use room::{DiskUse, RecentSpace, Retreat};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,6 +42,9 @@ pub(crate) struct Databases {
     received_at: Instant,
     disk: Option<DiskUse>,
     space: RecentSpace,
+    retreat: Retreat,
+    /// When writers have last been seen waiting, on any node.
+    waits: BTreeMap<(Space, WaitCause), Instant>,
     /// By the numbers of their requests.
     tasks: BTreeMap<u64, Task>,
 }
@@ -61,11 +66,15 @@ enum Chore {
 }
 
 impl Databases {
-    /// With the time of its arrival. It must be based on the present limit.
-    fn allowance_for(&self, group: GroupId, limiter: &Limiter) -> Option<(Instant, Allowance)> {
+    /// See [`TickInput::granted`]. It must be based on the present limit.
+    fn allowance_for(
+        &self,
+        group: GroupId,
+        limiter: &Limiter,
+    ) -> Option<(Instant, Allowance, u64)> {
         let total = self.latest.totals.get(&limiter.database)?;
         let allowance = self.latest.shards.get(&(group, limiter.database))?;
-        (total.limit == Some(limiter.limit)).then_some((self.received_at, *allowance))
+        (total.limit == Some(limiter.limit)).then_some((self.received_at, *allowance, total.bytes))
     }
 
     fn is_running(&self, group: GroupId, chore: Chore) -> bool {
@@ -173,12 +182,17 @@ impl Shards {
                 .retain(|limiter| limits.get(&limiter.database) == Some(&limiter.limit));
         }
         if limits.is_empty() {
+            self.databases.retreat = Retreat::default();
             return;
         }
         if let Some(disk) = self.databases.disk {
             self.databases.space.note(disk, cx.now.instant);
         }
-        let backup_lags = self.watches.backups.is_lagging(&self.replicas, cx);
+        if self.databases.retreat.is_due(cx.now.instant) {
+            self.databases.retreat.step(self.disk_shares(cx), cx.now.instant);
+        }
+        self.announce_waiting_writers(cx, turn);
+        let backup_rate = self.watches.backups.cache_rate(&self.replicas, cx);
         let own_rate = self
             .databases
             .disk
@@ -192,7 +206,7 @@ impl Shards {
             replica.add_missing_limiters(cx);
             for limiter in &mut replica.limiters {
                 let granted = self.databases.allowance_for(group, limiter);
-                limiter.tick(TickInput { granted, own_rate, backup_lags, mark_bytes_max }, cx);
+                limiter.tick(TickInput { granted, own_rate, backup_rate, mark_bytes_max }, cx);
             }
         }
         for group in self.replicas.led() {

@@ -2,13 +2,20 @@
 
 use super::Databases;
 use super::limiter::SILENCE_MAX;
+use super::room::DiskShares;
 use crate::shards::Shards;
 use crate::shards::replica::Replica;
-use crate::turn::Context;
+use crate::turn::{Context, Turn};
 use flotilla_protocol::databases::{
-    CacheRoom, DatabaseStatus, DatabaseUsage, ShardUsage, Tally, Total, UsageReport, portion,
+    DatabaseStatus, DatabaseUsage, ShardUsage, Tally, Total, UsageReport, WaitCause, portion,
 };
+use flotilla_protocol::message::PeerMessage;
 use flotilla_types::{Feature, Space};
+use std::time::Duration;
+
+const WAIT_REPORT_INTERVAL: Duration = Duration::from_secs(1);
+/// The status shows a wait for this long, so that one late report does not hide it.
+const WAIT_SHOWN_FOR: Duration = WAIT_REPORT_INTERVAL.saturating_mul(3);
 
 impl Replica {
     pub(super) fn tally(&self) -> Tally {
@@ -66,10 +73,30 @@ impl Shards {
             .map(|(group, replica)| (*group, replica.usage()))
             .filter(|(_, usage)| *usage != ShardUsage::default())
             .collect();
-        UsageReport { shards, room: self.cache_room(cx) }
+        let room = self.disk_shares(cx).map(|shares| self.databases.retreat.room(shares));
+        UsageReport { shards, room }
     }
 
-    fn cache_room(&self, cx: &Context) -> Option<CacheRoom> {
+    pub(super) fn announce_waiting_writers(&mut self, cx: &Context, turn: &mut Turn) {
+        let now = cx.now.instant;
+        for limiter in self.replicas.values().flat_map(|replica| &replica.limiters) {
+            let Some(cause) = limiter.last_wait.take() else { continue };
+            let seen_at = self.databases.waits.entry((limiter.database, cause)).or_default();
+            if now >= *seen_at + WAIT_REPORT_INTERVAL && cx.control.allows(Feature::BrakeReports) {
+                *seen_at = now;
+                for node in cx.peers.linked() {
+                    turn.send(node, PeerMessage::WritersWait(limiter.database, cause));
+                }
+            }
+        }
+    }
+
+    pub(crate) fn note_waiting_writers(&mut self, cache: Space, cause: WaitCause, cx: &Context) {
+        self.databases.waits.insert((cache, cause), cx.now.instant);
+    }
+
+    /// `None` without caches, and if the free space is unknown.
+    pub(super) fn disk_shares(&self, cx: &Context) -> Option<DiskShares> {
         let (caches, others): (Vec<_>, Vec<_>) =
             Space::databases().partition(|one| cx.control.databases.is_cache(*one));
         let disk = self.databases.disk.filter(|_| !caches.is_empty())?;
@@ -87,11 +114,11 @@ impl Shards {
                 other_bytes += replica.applied().bytes();
             }
         }
-        Some(self.databases.space.with_merges(disk).room(cache_bytes, other_bytes))
+        Some(DiskShares { disk: self.databases.space.with_merges(disk), cache_bytes, other_bytes })
     }
 
     pub(crate) fn database_statuses(&self, cx: &Context) -> Vec<DatabaseStatus> {
-        let Databases { latest, received_at, .. } = &self.databases;
+        let Databases { latest, received_at, waits, .. } = &self.databases;
         let status = |database: Space| {
             let limit = cx.control.databases.limits.get(&database).copied();
             let total = latest.totals.get(&database).copied().or(limit.map(|_| Total::default()))?;
@@ -111,6 +138,12 @@ impl Shards {
                     bytes_max
                 },
                 evicted_keys: total.evicted_keys,
+                writers_wait_for: waits
+                    .iter()
+                    .rfind(|((own, _), at)| {
+                        *own == database && cx.now.instant < **at + WAIT_SHOWN_FOR
+                    })
+                    .map(|((_, cause), _)| *cause),
             })
         };
         Space::databases().filter_map(status).collect()

@@ -57,6 +57,9 @@ pub struct ExportArgs {
     /// Only this database, from 0 to 15 [default: all].
     #[arg(long, value_name = "NUMBER", value_parser = parse_database)]
     db: Option<Space>,
+    /// With --format resp and --db: leave out SELECT, so that `redis-cli -n` chooses the database.
+    #[arg(long, requires = "db")]
+    no_select: bool,
     /// Leave out damaged keys and report where, in shards with fewer than three voters.
     #[arg(long, conflicts_with_all = ["from", "at", "single", "archive", "include_expired"])]
     skip_damaged: bool,
@@ -109,7 +112,12 @@ impl ExportArgs {
     }
 
     async fn execute(self) -> Result<ExitCode, CommandError> {
-        let ExportArgs { file, format, range, db, skip_damaged, target, backup, include_expired } =
+        let format = match (self.format, self.no_select) {
+            (format, false) => format,
+            (Format::Resp, true) => Format::RespWithoutSelect,
+            _ => return Err(CommandError::Usage("--no-select needs --format resp".to_owned())),
+        };
+        let ExportArgs { file, range, db, skip_damaged, target, backup, include_expired, .. } =
             self;
         let request = ScanRequest { skips_damaged: skip_damaged, ..range.request() };
         let spaces = Space::databases().filter(|space| db.is_none_or(|db| db == *space));

@@ -15,6 +15,9 @@ pub(super) enum Format {
     Ndjson,
     /// Commands for `redis-cli --pipe`.
     Resp,
+    /// The same for whichever database the target has selected.
+    #[value(skip)]
+    RespWithoutSelect,
 }
 
 /// `export` writes JSON lines, and is told whether it may show its progress. A file gets its name
@@ -60,12 +63,12 @@ async fn write_as(
     match format {
         Format::Ndjson if is_terminal => export(&mut EscapedJson::new(out), false).await,
         Format::Ndjson => export(out, true).await,
-        Format::Resp => {
+        Format::Resp | Format::RespWithoutSelect => {
             ensure!(
                 !is_terminal,
                 "this format is binary: name a file, or add `| redis-cli --pipe`"
             );
-            let mut writer = RespWriter::new(out);
+            let mut writer = RespWriter::new(out, format == Format::Resp);
             export(&mut writer, true).await?;
             for note in writer.notes() {
                 warn(note);

@@ -17,6 +17,7 @@ pub(super) struct RespWriter<'a> {
     /// The start of an incomplete line.
     line: Vec<u8>,
     commands: Vec<u8>,
+    selects: bool,
     selected: Option<u8>,
     /// The entries of the current stream, in order.
     entries: Vec<StreamId>,
@@ -66,11 +67,12 @@ impl Finds {
 }
 
 impl<'a> RespWriter<'a> {
-    pub(super) fn new(out: &'a mut dyn Write) -> RespWriter<'a> {
+    pub(super) fn new(out: &'a mut dyn Write, selects: bool) -> RespWriter<'a> {
         RespWriter {
             out,
             line: Vec::new(),
             commands: Vec::new(),
+            selects,
             selected: None,
             entries: Vec::new(),
             field_deadlines: Finds::default(),
@@ -132,7 +134,7 @@ impl<'a> RespWriter<'a> {
             Space::decode(line.db)?,
             field("key", line.key, line.key_b64)?.context("missing key")?,
         )?;
-        if self.selected.replace(line.db) != Some(line.db) {
+        if self.selects && self.selected.replace(line.db) != Some(line.db) {
             self.push(words(&format!("SELECT {}", line.db)));
         }
         if let Some(value) = field("value", line.value, line.value_b64)? {

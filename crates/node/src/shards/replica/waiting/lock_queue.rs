@@ -12,7 +12,8 @@ use crate::shards::replica::serving::Serving;
 use crate::turn::effect::{ReplyTo, Waiter};
 use crate::turn::{Context, Turn};
 use flotilla_protocol::age::{Age, AgeClock};
-use flotilla_protocol::call::{Relief, ReservationId};
+use flotilla_protocol::call::ReservationId;
+use flotilla_protocol::databases::WaitCause;
 use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
 use flotilla_protocol::transaction::{
     Reserve, ShardRead, ShardReply, ShardWrite, TransactionId, WAIT_WITH_LOCKS_MAX,
@@ -200,7 +201,7 @@ enum Obstacle<'a> {
     /// A new replica cannot catch up with the writes.
     CatchUp,
     /// The writers of a database with a limit are slowed.
-    Limit(Space),
+    Limit(Space, Option<WaitCause>),
     FullQuota(Failure),
 }
 
@@ -242,11 +243,11 @@ impl Obstacle<'_> {
                 let detail = "writes are slowed until a new replica has caught up: try again";
                 return Failure::not_applied(FailureReason::Overloaded, detail);
             }
-            Obstacle::Limit(database) => {
+            Obstacle::Limit(database, cause) => {
                 let detail = format!(
-                    "writes to database {} wait for space or for a backup: try again, or see \
-                     `flotilla db list`",
-                    database.number()
+                    "writes to database {} wait for {}: try again, or see `flotilla db list`",
+                    database.number(),
+                    cause.map_or("space or for a backup", WaitCause::describe)
                 );
                 return Failure::not_applied(FailureReason::Overloaded, detail);
             }
@@ -390,7 +391,7 @@ impl WaitingRequests {
                 return Verdict::Refuse(Obstacle::Queue.failure());
             }
             Obstacle::UnknownLocks | Obstacle::Hold | Obstacle::CatchUp => true,
-            Obstacle::OldClock | Obstacle::Limit(_) => true,
+            Obstacle::OldClock | Obstacle::Limit(..) => true,
             Obstacle::Holder(holder) => holder.stuck_on.is_none() && (holder.is_decided || !is_try),
             Obstacle::Queue => !is_try,
             Obstacle::FullQuota(_) => false,
@@ -453,12 +454,10 @@ impl WaitingRequests {
                 return Some(Obstacle::CatchUp);
             }
             for limiter in &*shard.limiters {
-                if limiter.delays(request, cx) {
-                    return Some(Obstacle::Limit(limiter.database));
+                if limiter.delays(request, &|key| self.rewrites.length_of(key), cx) {
+                    return Some(Obstacle::Limit(limiter.database, limiter.last_wait()));
                 }
-                if waiter.relief == Relief::None
-                    && let Some(failure) = limiter.refusal(request)
-                {
+                if let Some(failure) = limiter.refusal(request, waiter.relief) {
                     return Some(Obstacle::FullQuota(failure));
                 }
             }
@@ -581,7 +580,11 @@ impl WaitingRequests {
             catch_up.charge(&request);
         }
         for limiter in &mut *shard.limiters {
-            limiter.note_request(&request, shard.group.last_index().next());
+            limiter.note_request(
+                &request,
+                &|key| self.rewrites.length_of(key),
+                shard.group.last_index().next(),
+            );
         }
         if !request.is_write() {
             turn.stats.reads += request.count() as u64;

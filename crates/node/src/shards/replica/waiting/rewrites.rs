@@ -92,16 +92,18 @@ impl Lane {
 }
 
 impl Rewrites {
+    /// `None` unless the key is known to be costly.
+    pub(super) fn length_of(&self, key: &Key) -> Option<u64> {
+        self.costly_keys.get(&xxh3_64(key.as_bytes())).map(|key| key.bytes)
+    }
+
     /// The whole cost of a request belongs to one lane.
     pub(crate) fn cost_of(&self, request: &Request) -> Cost {
         let mut bytes = 0;
         let mut is_costly = false;
         let mut add = |mutation: &Mutation| {
             if is_rewrite(mutation) {
-                let stored = self
-                    .costly_keys
-                    .get(&xxh3_64(mutation.key.as_bytes()))
-                    .map_or(0, |key| key.bytes);
+                let stored = self.length_of(&mutation.key).unwrap_or(0);
                 let known = stored.max(mutation.data_bytes() as u64);
                 is_costly |= known >= COSTLY_BYTES;
                 bytes += known.max(COSTLY_BYTES);

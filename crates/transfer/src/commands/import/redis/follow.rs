@@ -178,6 +178,15 @@ impl Migration<'_> {
             route.source
         );
         let plausible = lasting..=lasting + vanishing.len() as u64;
+        if persistent > *plausible.end() {
+            let db = route.target.number();
+            let all = self.args.target.databases().await;
+            ensure!(
+                !all.iter().any(|one| one.db == db && one.cache),
+                "{counts}: database {db} is a cache, and has probably evicted the others: see \
+                 `flotilla db list`"
+            );
+        }
         ensure!(plausible.contains(&persistent), "{counts}: check both for other writers");
         note(&counts);
         Ok(())

@@ -52,6 +52,7 @@ pub(super) async fn run(args: &ImportArgs, url: &str) -> Result<(), CommandError
         other_databases: BTreeSet::new(),
     };
     let result = migration.run().await;
+    let _ = tokio::time::timeout(args.target.timeout, migration.copier.import.stop()).await;
     args.print_summary(migration.copier.import.count(), migration.copied_keys(), result.is_ok())?;
     Ok(result?)
 }

@@ -1,5 +1,7 @@
 //! Real Redis libraries, unchanged, through a load balancer. Each program checks its own results.
 
+mod quota;
+
 use crate::balancer::Balancer;
 use crate::options::RunContext;
 use crate::progress::log;
@@ -31,6 +33,9 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
     }
     let mut cluster = Cluster::start(&context.binary, context.redis_specs()?).await?;
     run_programs(context, cluster.redis_addresses(), report).await?;
+    let selected = context.options.select(PROGRAMS, |(name, _)| name)?;
+    let names = Vec::from_iter(selected.into_iter().map(|(name, _)| *name));
+    quota::run(context, &cluster, &names, report).await?;
     report.add_faults(cluster.stop());
     Ok(())
 }

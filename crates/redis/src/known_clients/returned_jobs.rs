@@ -1,8 +1,7 @@
 //! Recognizes the calls with which a worker stores a job that it has taken (decision 94).
 //!
-//! Sidekiq and Celery pop a job, and then write it elsewhere with a second call. If a quota or a
-//! low disk refused that call, the job would be lost. Queues that move jobs in one step need no
-//! entry here.
+//! Sidekiq 6.4 and Celery 5.7 pop a job, and then write it elsewhere with a second call. If a quota
+//! or a low disk refused that call, the job would be lost. The harness runs both at a full quota.
 
 use bytes::Bytes;
 use flotilla_api::redis::Value;

@@ -1,0 +1,53 @@
+//! Backups beside caches and quotas.
+
+use super::site::{Site, catch_up};
+use crate::cli::databases::{list, select};
+use crate::cluster::TestCluster;
+use flotilla_protocol::databases::WaitCause;
+use std::io::Write;
+
+#[test]
+fn slow_backup_holds_up_a_cache_only_for_its_own_writes() {
+    let flags = &["--shards=1", "--watch-history-bytes=16MiB"];
+    let site = Site::of(TestCluster::start_with(1, flags));
+    site.succeed("db set 1 --cache --bytes-max 1GiB");
+    site.succeed("db set 2 --cache --bytes-max 1GiB");
+    let _backup = site.back_up("archive --bytes-per-second 256KiB");
+    let [mut bulk, busy, mut quiet] = [0, 1, 2].map(|number| select(&site.cluster, number));
+    let value = "x".repeat(50_000);
+    for number in 0..200 {
+        bulk.run(&format!("SET k{number} {value}"));
+    }
+    let mut busy = busy.into_socket();
+    site.cluster.wait_for("waiting writers", || {
+        busy.write_all(format!("SET k {value}\r\n").as_bytes()).unwrap();
+        site.succeed("db list").contains("writers wait for a slow backup").then_some(())
+    });
+    for number in 0..20 {
+        quiet.run(&format!("SET k{number} v"));
+    }
+    let causes = Vec::from_iter(list(&site.cluster).iter().map(|one| one.writers_wait_for));
+    assert_eq!(causes, [None, Some(WaitCause::Backup), None]);
+}
+
+#[test]
+fn restore_ends_by_naming_the_limits_that_differ() {
+    let site = Site::small();
+    site.succeed("db set 1 --cache --bytes-max 1MiB");
+    site.succeed("db set 3 --bytes-max 1MiB");
+    site.succeed("backup single");
+    catch_up(&mut site.back_up("archive"));
+    for (arguments, expected) in [
+        ("single", &["knows no caches"][..]),
+        ("archive", &["set 1 --bytes-max 1048576 --cache --yes`", "set 2 --none`"]),
+        ("archive --users", &["set 2 --none`"]),
+    ] {
+        let copy = Site::small();
+        copy.succeed("db set 2 --bytes-max 1MiB");
+        copy.succeed("db set 3 --bytes-max 1MiB");
+        let (code, _, errors) = copy.run(&format!("restore {}", site.path(arguments)));
+        let lines = Vec::from_iter(errors.lines().filter(|line| line.contains("flotilla db set")));
+        assert_eq!((code, lines.len()), (0, expected.len()), "{errors}");
+        assert!(lines.iter().zip(expected).all(|(line, text)| line.contains(text)), "{errors}");
+    }
+}
