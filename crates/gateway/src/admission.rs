@@ -54,6 +54,8 @@ struct Requests {
     long_overdrafts: Arc<Semaphore>,
     waiters: Semaphore,
     refused: AtomicU64,
+    /// Has one for each permit of an attempt, which is not a further request.
+    attempts: Pool,
 }
 
 /// An open connection. It counts until this is dropped.
@@ -72,7 +74,7 @@ pub struct RequestPermit {
     is_long_lived: bool,
     overdraft: Option<Overdraft>,
     /// The permit of the request, if this is that of one attempt.
-    _whole: Option<Arc<RequestPermit>>,
+    _whole: Option<Box<(Arc<RequestPermit>, Permit)>>,
 }
 
 #[derive(Debug)]
@@ -97,6 +99,7 @@ impl Admission {
             long_overdrafts: Arc::new(Semaphore::new(OVERDRAFTS - 1)),
             waiters: Semaphore::new(waiters_max),
             refused: AtomicU64::new(0),
+            attempts: Pool::new(usize::MAX),
         });
         Arc::new(Admission {
             lanes: DatabaseLanes::new(requests.small.bytes_max() / 4),
@@ -185,7 +188,7 @@ impl Requests {
 
     #[inline]
     fn count(self: &Arc<Self>) -> usize {
-        Arc::strong_count(self) - 1
+        (Arc::strong_count(self) - 1).saturating_sub(self.attempts.used())
     }
 
     fn bytes(&self) -> usize {
@@ -342,7 +345,7 @@ impl RequestPermit {
             is_large: false,
             is_long_lived: false,
             overdraft: None,
-            _whole: Some(Arc::clone(self)),
+            _whole: Some(Box::new((Arc::clone(self), self.requests.attempts.charge(1)))),
         }
     }
 
@@ -417,6 +420,16 @@ mod tests {
         assert_eq!(counts(&admission), (1, 50, 3));
         drop(part);
         assert_eq!(counts(&admission), (0, 0, 3));
+    }
+
+    #[test]
+    fn attempt_keeps_its_request_counted_once() {
+        let admission =
+            Admission::new(AdmissionLimits { requests_max: 2, pools: Pools::uniform(50) });
+        let attempt = Arc::new(admission.admit_bytes(10).expect("space")).for_attempt();
+        assert_eq!(counts(&admission), (1, 10, 0));
+        drop(attempt);
+        assert_eq!(counts(&admission), (0, 0, 0));
     }
 
     #[test]

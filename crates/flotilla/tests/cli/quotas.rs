@@ -121,7 +121,7 @@ fn import_that_a_quota_stops_leaves_no_partial_key() {
     redis.run("DEL list");
     cluster.wait_for_counted_bytes();
     set(&cluster, "0 --bytes-max 1MiB");
-    assert!(cluster.run(&["import", "--only-absent", &file]).2.contains("quota"));
+    assert!(cluster.run(&["import", "--only-absent", "--retry-for=1s", &file]).2.contains("quota"));
     set(&cluster, "0 --none");
     cluster.succeed(&["import", "--only-absent", &file]);
     assert_eq!(redis.run("LLEN list"), Value::Integer(6_000));

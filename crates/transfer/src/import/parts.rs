@@ -87,7 +87,9 @@ impl Upload {
             && matches!(sent.await, Ok(Ok(results)) if results[0].status == 200);
         if !is_deleted {
             let name = super::describe_key(*space, key);
-            warn(format!("{name} may be incomplete: delete it before you import again"));
+            warn(format!(
+                "{name} may be incomplete: if this import has created it, delete it before the next"
+            ));
         }
     }
 

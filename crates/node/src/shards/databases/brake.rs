@@ -47,8 +47,8 @@ impl Brake {
     /// write can overflow a history, so it waits until the backup has caught up.
     pub(super) fn cause(&self, bytes: impl FnOnce() -> u64) -> Option<WaitCause> {
         let Rate { burst_bytes, cause, .. } = self.rate?;
-        let needed = if cause == WaitCause::Backup { bytes() } else { 0 };
-        (self.spent + needed > burst_bytes).then_some(cause)
+        let is_too_large = cause == WaitCause::Backup && bytes() > burst_bytes;
+        (self.spent > burst_bytes || is_too_large).then_some(cause)
     }
 }
 
@@ -69,6 +69,6 @@ mod tests {
             };
             (0..100).filter(is_admitted).count()
         });
-        assert_eq!(admitted, [100, 20, 0]);
+        assert_eq!(admitted, [100, 21, 0]);
     }
 }
