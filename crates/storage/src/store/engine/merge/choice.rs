@@ -35,6 +35,7 @@ pub(super) struct Conditions {
     /// The space that a merge may use while it runs.
     pub(super) room: u64,
     pub(super) is_idle: bool,
+    pub(super) is_space_short: bool,
     pub(super) owed: Owed,
 }
 
@@ -53,7 +54,11 @@ pub(super) struct Merge<T> {
 }
 
 pub(super) fn choose<T: Extent>(runs: &[Vec<T>], conditions: Conditions) -> Option<Merge<T>> {
-    let levels = Levels::of(runs, conditions.table_bytes);
+    let mut levels = Levels::of(runs, conditions.table_bytes);
+    // Most garbage lies below this level, and its merges free that more cheaply than rewrites do.
+    if conditions.is_space_short {
+        levels.desired[1] /= 3;
+    }
     let too_large = || (1..LEVELS).rev().filter(|level| levels.excess(*level) > 0);
     let merge_level = |level| merge_level(runs, level, conditions);
     too_large()
@@ -258,8 +263,13 @@ mod tests {
         }
     }
 
-    const BUSY: Conditions =
-        Conditions { table_bytes: 100, room: u64::MAX, is_idle: false, owed: [0; LEVELS] };
+    const BUSY: Conditions = Conditions {
+        table_bytes: 100,
+        room: u64::MAX,
+        is_idle: false,
+        is_space_short: false,
+        owed: [0; LEVELS],
+    };
 
     /// Levels with these numbers of full tables, and checkpoints of these sizes.
     fn runs_of(counts: [u64; LEVELS], checkpoints: &[u64]) -> Vec<Vec<Span>> {

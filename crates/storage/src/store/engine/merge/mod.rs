@@ -157,7 +157,9 @@ impl Engine {
     fn run_step(&self, state: &mut State, rows: u64, space: Space) -> Result<bool, Stop> {
         let is_idle = state.rested_at == Some(rows);
         let need = if state.shortage.is_some() { Need::Urgent } else { self.need(space, is_idle) };
-        let has_many_runs = self.tables().checkpoints() >= pacing::RUNS_SLOW;
+        // Each run slows the search for garbage, so they may pile up only once puts are refused.
+        let runs_max = if space.accepts_puts() { pacing::RUNS_URGENT } else { pacing::RUNS_SLOW };
+        let has_many_runs = self.tables().checkpoints() >= runs_max;
         let is_garbage_first = need == Need::Urgent && (!has_many_runs || state.shortage.is_some());
         if is_garbage_first && self.free_garbage(state, need, rows)? {
             return Ok(true);
@@ -183,7 +185,8 @@ impl Engine {
         let table_bytes = self.tables().totals.sizes(&self.options).table_bytes;
         // Small checkpoints are merged even on a full disk.
         let room = room.max(PART_BYTES.min(self.space().free / 4));
-        Conditions { table_bytes, room, is_idle, owed: state.owed }
+        let is_space_short = !is_idle && self.need(self.space(), false) != Need::Low;
+        Conditions { table_bytes, room, is_idle, is_space_short, owed: state.owed }
     }
 
     fn need(&self, space: Space, is_idle: bool) -> Need {
