@@ -88,8 +88,8 @@ impl RedisMetrics {
             ),
         ]);
         for (kind, count) in self.stats.errors() {
-            let help = "Error replies to Redis clients: TRYAGAIN, CLUSTERDOWN, MISCONF, OOM, LOADING, \
-                        unknown-outcome or other.";
+            let help = "Error replies to Redis clients: TRYAGAIN, CLUSTERDOWN, MISCONF, OOM, \
+                        LOADING, unknown-outcome or other.";
             let sample = Sample::counter("flotilla_redis_errors_total", help, count);
             exposition.sample(&Sample { labels: &[("kind", kind)], ..sample });
         }

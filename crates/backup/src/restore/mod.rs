@@ -127,7 +127,14 @@ impl RestoreArgs {
                 "Requests with an Idempotency-Key are refused until 15 minutes after that time.",
             )?;
         }
-        settings::report_limits(limits, &self.target.databases().await);
+        match limits {
+            Some(limits) => settings::report_limits(limits, &self.target.databases().await),
+            None if self.json => {}
+            None => print_line(
+                "The limits of databases at that time are not known: check `flotilla db list`, and \
+                 set caches and quotas with `flotilla db set`.",
+            )?,
+        }
         Ok(ExitCode::SUCCESS)
     }
 

@@ -10,14 +10,8 @@ use flotilla_types::{Feature, Space};
 use serde_json::Value;
 
 /// Each restore ends with this. A cache without its limit would fill the disks, and a mistaken one
-/// evicts the restored keys. `stored` is `None` if the backup does not say.
-pub(super) fn report_limits(stored: Option<&[StoredLimit]>, present: &[DatabaseStatus]) {
-    let Some(stored) = stored else {
-        return warn(
-            "this restore knows no caches or quotas: compare `flotilla db list` with your \
-             settings, and correct it with `flotilla db set`",
-        );
-    };
+/// evicts the restored keys.
+pub(super) fn report_limits(stored: &[StoredLimit], present: &[DatabaseStatus]) {
     for db in 0..Space::DATABASES {
         let now = present.iter().find(|one| one.db == db).and_then(DatabaseStatus::limit);
         let then = stored.iter().find(|one| one.db == db);

@@ -96,7 +96,7 @@ struct RightsArgs {
     #[arg(long, value_name = "NUMBER", value_parser = parse_database, value_delimiter = ',')]
     #[arg(conflicts_with = "admin")]
     db: Vec<Space>,
-    /// For the workers of a queue: allow writes up to a quarter above a quota, and at least 16MiB.
+    /// For the workers of a queue: allow exceeding a quota by 25% or 16MiB, whichever is more.
     #[arg(long)]
     beyond_quota: bool,
 }

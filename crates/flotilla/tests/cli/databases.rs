@@ -180,6 +180,12 @@ fn confined_user_exports_and_imports_its_own_databases() {
     assert!(error.contains("this user lacks: 0, 2, 4"), "{error}");
     let file = cluster.path("own.ndjson");
     std::fs::write(&file, lines).unwrap();
+    set(&cluster, "2 --cache --bytes-max 1MiB --yes");
+    assert_eq!(
+        cluster.run(&["import", file.to_str().unwrap()]).2,
+        "",
+        "it has no key of that cache"
+    );
     set(&cluster, "3 --cache --bytes-max 1MiB --yes");
     let (code, _, error) =
         cluster.run(&["import", "--token", token.trim(), file.to_str().unwrap()]);

@@ -38,15 +38,17 @@ fn restore_ends_by_naming_the_limits_that_differ() {
     site.succeed("backup single");
     catch_up(&mut site.back_up("archive"));
     for (arguments, expected) in [
-        ("single", &["knows no caches"][..]),
+        ("single", &["are not known"][..]),
         ("archive", &["set 1 --bytes-max 1048576 --cache --yes`", "set 2 --none`"]),
         ("archive --users", &["set 2 --none`"]),
     ] {
         let copy = Site::small();
         copy.succeed("db set 2 --bytes-max 1MiB");
         copy.succeed("db set 3 --bytes-max 1MiB");
-        let (code, _, errors) = copy.run(&format!("restore {}", site.path(arguments)));
-        let lines = Vec::from_iter(errors.lines().filter(|line| line.contains("flotilla db set")));
+        let (code, out, errors) = copy.run(&format!("restore {}", site.path(arguments)));
+        let lines = Vec::from_iter(
+            out.lines().chain(errors.lines()).filter(|line| line.contains("flotilla db set")),
+        );
         assert_eq!((code, lines.len()), (0, expected.len()), "{errors}");
         assert!(lines.iter().zip(expected).all(|(line, text)| line.contains(text)), "{errors}");
     }

@@ -18,6 +18,7 @@ use flotilla_input::{InputOptions, Record, Records, Source, refuse_redis_directo
 use flotilla_types::Space;
 use indicatif::{HumanCount, ProgressBar, ProgressFinish, ProgressStyle};
 use state::StateFile;
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{IsTerminal, stdin};
 use std::os::fd::AsFd;
@@ -105,10 +106,8 @@ impl ImportArgs {
     }
 
     async fn execute(self) -> Result<ExitCode, CommandError> {
-        if !self.dry_run {
-            self.target.warn_about_caches(self.db).await;
-        }
         if let Some(url) = &self.from {
+            self.target.warn_about_caches(self.db).await;
             redis::run(&self, url).await?;
             return Ok(ExitCode::SUCCESS);
         }
@@ -194,7 +193,7 @@ impl ImportArgs {
         let result = tokio::select! {
             biased;
             () = interruption.notified() => Err(anyhow!("interrupted")),
-            result = transfer.write_all() => result,
+            result = transfer.write_all(&self.target) => result,
         };
         let Transfer { records, mut import, mut state_file, bar, .. } = transfer;
         // Batches that do not finish in time are sent again when the import continues.
@@ -239,10 +238,13 @@ impl ImportArgs {
             _ => None,
         };
         let count = state_file.as_ref().map_or(0, StateFile::acknowledged_records);
-        let bar = progress_bar("importing", total, count);
         if count > 0 {
-            bar.println(format!("continuing after {} keys", HumanCount(count)));
+            warn(format!(
+                "continuing after {} keys: if those were deleted meanwhile, run this once more",
+                HumanCount(count)
+            ));
         }
+        let bar = progress_bar("importing", total, count);
         let mut import = Import::new(self.plan(), count);
         import.show_large_keys_on(&bar);
         Ok(Transfer { records, count, import, state_file, bar })
@@ -300,7 +302,8 @@ impl ImportArgs {
 }
 
 impl Transfer {
-    async fn write_all(&mut self) -> anyhow::Result<()> {
+    async fn write_all(&mut self, target: &Target) -> anyhow::Result<()> {
+        let mut databases = BTreeSet::new();
         let mut saved_at = Instant::now();
         while let Some(record) = self.records.read()? {
             if let Some(state_file) = &mut self.state_file {
@@ -312,6 +315,9 @@ impl Transfer {
             let kind = part.map_or(whole, Kind::Items);
             let put = Put { offset: self.count, line, space, key, kind, value, expires_at_ms };
             self.count += 1;
+            if databases.insert(space) {
+                target.warn_about_caches(Some(space)).await;
+            }
             self.import.put(put, self.count).await?;
             if part.is_some_and(|part| !part.is_whole()) {
                 self.bar.set_position(self.count);
