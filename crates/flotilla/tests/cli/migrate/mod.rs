@@ -101,7 +101,7 @@ fn follow_under_writes_gives_equal_contents_and_deadlines() {
 #[ignore = "needs redis-server"]
 fn follow_into_a_smaller_cache_names_its_evictions() {
     let cluster = TestCluster::small();
-    cluster.succeed(&["db", "set", "0", "--cache", "--bytes-max=1MiB"]);
+    super::databases::set(&cluster, "0 --cache --bytes-max=1MiB");
     let mut source = Source::start(&cluster, "");
     source.redis.commit((0..300).map(|number| format!("SET k{number} {}", "x".repeat(10_000))));
     let import = source.follow(&cluster, |_| ());
