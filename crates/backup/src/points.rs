@@ -124,7 +124,12 @@ pub(crate) fn format_time(Timestamp(ms): Timestamp) -> String {
 }
 
 pub(crate) fn point_json(point: &Point) -> Value {
-    json!({"file": point.file, "restore_point_ms": point.time.0, "keys": point.keys, "keys_by_database": point.keys_by_database})
+    json!({
+        "file": point.file,
+        "restore_point_ms": point.time.0,
+        "keys": point.keys,
+        "keys_by_database": point.keys_by_database,
+    })
 }
 
 pub(crate) fn point_event(point: &Point) -> String {

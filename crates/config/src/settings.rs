@@ -194,8 +194,8 @@ pub struct Settings {
     /// Maximum committed bytes that are not applied yet [default: from --memory-bytes].
     #[arg(long, value_name = "SIZE", env = "FLOTILLA_UNAPPLIED_BYTES_MAX", help_heading = LIMITS)]
     pub unapplied_bytes_max: Option<ByteSize>,
-    /// Size of the Raft log at which old entries are purged [default: 512MiB, or more while a node is
-    /// away].
+    /// Size of the Raft log at which old entries are purged [default: 512MiB, or more while a node
+    /// is away].
     #[arg(long, value_name = "SIZE", env = "FLOTILLA_LOG_BYTES_MAX", help_heading = LIMITS)]
     pub log_bytes_max: Option<ByteSize>,
     /// Maximum bytes queued for all other nodes [default: from --memory-bytes].

@@ -32,9 +32,9 @@ const RETRY_TIME_MAX: Duration = Duration::from_secs(45);
 const START_ROUNDS_MAX: usize = 20;
 /// The clocks of two clusters may differ by this much.
 const CLOCK_ERROR_MS: u64 = 5_000;
-const HAS_KEYS: &str = "the cluster has keys: to get back one database, use `flotilla export --from BACKUP --db N` \
-     and `flotilla import`; to roll back all of them, restore into a new cluster, or first delete \
-     them with FLUSHALL";
+const HAS_KEYS: &str = "the cluster has keys: to get back one database, use `flotilla export \
+     --from BACKUP --db N` and `flotilla import`; to roll back all of them, restore into a new \
+     cluster, or first delete them with FLUSHALL";
 const IS_STUCK: &str = "`cluster recover` has interrupted this restore: restore into a new cluster";
 const WAS_CHANGED: &str =
     "another restore or a recovery has changed a shard: run the restore again";

@@ -17,7 +17,8 @@ impl FromStr for ByteSize {
     fn from_str(text: &str) -> Result<ByteSize, String> {
         let number = text.trim().trim_end_matches(|c: char| c.is_ascii_alphabetic());
         let unit = &text.trim()[number.len()..];
-        factor_of(unit).and_then(|factor| multiply(number.trim(), factor)).map(ByteSize).ok_or_else(|| {
+        let bytes = factor_of(unit).and_then(|factor| multiply(number.trim(), factor));
+        bytes.map(ByteSize).ok_or_else(|| {
             format!(
                 "invalid size {text:?}: expected a number with B, KiB, MiB, GiB or TiB, such as \
                  64MiB or 1.5GiB"

@@ -168,8 +168,8 @@ impl Entry {
         self.writer.is_none() && self.base.version() == version
     }
 
-    /// Whether the commit still writes the state of an earlier call that `undo` has replaced. Single
-    /// calls on a collection share one write, which lets a hot queue share its commits cheaply.
+    /// Whether the commit still writes the state of an earlier call that `undo` has replaced.
+    /// Single calls on a collection share one write, so a hot queue shares its commits cheaply.
     fn keeps(&self, undo: &Undo) -> bool {
         let may_share = |row: &Option<Row>, stamp: Stamp| {
             row.as_ref().is_some_and(|row| !row.is_string())

@@ -1,7 +1,7 @@
 //! All that the server knows about single libraries. Other code asks for a need, never for a name.
 //!
-//! Set-ups rely on these rules, so they stay. But a fork or a new release of a library can get other
-//! answers, so **add no entry**: find a rule of the protocol, or offer a setting such as
+//! Set-ups rely on these rules, so they stay. But a fork or a new release of a library can get
+//! other answers, so **add no entry**: find a rule of the protocol, or offer a setting such as
 //! `--beyond-quota`.
 
 mod returned_jobs;

@@ -86,7 +86,8 @@ impl Member {
         }
     }
 
-    /// Whether it needs no batch when it is alone. Others begin as a transaction, and may become a call.
+    /// Whether it needs no batch when it is alone. Others begin as a transaction, and may become a
+    /// call.
     pub(super) fn can_run_directly(&self) -> bool {
         match self.last.parsed {
             Parsed::Keys(_) => self.shard.is_some() && !self.last.command.has(Flags::READS_PART),

@@ -105,8 +105,10 @@ fn joined_transactions_keep_their_events() {
         let (server, address) = start_with(directory.path(), |_| {}).await;
         let mut subscriber = Client::open(address).await;
         subscriber.ask("SUBSCRIBE __keyspace@0__:{j}k").await;
-        let commands = "MULTI; SET {j}k 1; RPUSH {j}log 1; EXEC; MULTI; DEL {j}k; RPUSH {j}log 2; EXEC;
-                        RPUSH {j}k 1; EXPIRE {j}k 99; LPOP {j}k; MSET {j}k 1 {j}k 2; PEXPIRE {j}k 9";
+        let commands = "MULTI; SET {j}k 1; RPUSH {j}log 1; EXEC;
+                        MULTI; DEL {j}k; RPUSH {j}log 2; EXEC;
+                        RPUSH {j}k 1; EXPIRE {j}k 99; LPOP {j}k;
+                        MSET {j}k 1 {j}k 2; PEXPIRE {j}k 9";
         Client::open(address).await.pipeline(commands).await;
         for event in ["set", "del", "expire", "del", "set", "set", "expire", "expired"] {
             assert_eq!(subscriber.reply().await.rsplit(' ').next(), Some(event));

@@ -47,7 +47,8 @@ pub enum ScrubStep {
         /// The hash of all rows and of the counters in the state.
         hash: u64,
     },
-    /// The view is closed, because the replica was removed or a snapshot replaced its rows.
+    /// The view is closed: the replica was removed, a snapshot replaced its rows, or the disk needs
+    /// the space of the old tables that it has kept.
     Gone,
     /// A row has a wrong checksum.
     Damaged(String),
@@ -152,6 +153,7 @@ impl<S: StateStore> Applier<S> {
     ) -> impl FnOnce() -> Result<ScrubStep, StoreError> + Send + use<S> {
         // A step that waits for a thread does not keep a closed view alive.
         let shared = self.scrubs.get(&replica).map(Arc::downgrade).unwrap_or_default();
+        let gives_way = self.store.merge_status().needs_views_closed;
         move || {
             let Some(shared) = shared.upgrade() else { return Ok(ScrubStep::Gone) };
             let mut open = shared.lock().expect("a panic in a step ends the process");
@@ -160,6 +162,7 @@ impl<S: StateStore> Applier<S> {
             };
             let step = match scrub.step(replica, bytes_max) {
                 Err(StoreError::Damaged(detail)) => ScrubStep::Damaged(detail),
+                Ok(ScrubStep::More { .. }) if gives_way => ScrubStep::Gone,
                 step => step?,
             };
             if !matches!(step, ScrubStep::More { .. }) {

@@ -92,10 +92,12 @@ pub struct MergeStatus {
     pub backlog_bytes: u64,
     /// The estimated space of replaced and deleted rows.
     pub garbage_bytes: u64,
-    /// Space in use besides [`StateStore::disk_bytes`]: the reserve, and unfinished merges or loads.
+    /// Space in use besides [`StateStore::disk_bytes`]: the reserve, and unfinished tables.
     pub extra_bytes: u64,
     /// Whether checkpoints wait for merges.
     pub holds_writes: bool,
+    /// Whether open views keep replaced tables, although the disk needs their space.
+    pub needs_views_closed: bool,
 }
 
 /// The memory that a store uses now.

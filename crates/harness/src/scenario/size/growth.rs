@@ -1,5 +1,5 @@
-//! Three nodes grow to `--data-mib` each, and split their shards. A fourth joins, one is killed, and
-//! half of the keys expire. The backup is restored into one node, which grows to `--load-mib`.
+//! Three nodes grow to `--data-mib` each, and split their shards. A fourth joins, one is killed,
+//! and half of the keys expire. The backup is restored into one node, which grows to `--load-mib`.
 
 use super::items::Action::{Expect, ExpectNothing, Expire, Write};
 use super::{describe, items_of, table_bytes, written_bytes};

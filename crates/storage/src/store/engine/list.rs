@@ -1,5 +1,5 @@
-//! The list of tables on the disk, in the format of the `lsm-tree` crate, whose tree the releases up
-//! to 0.5 use. Replacing the file `current` is the only step that changes the store.
+//! The list of tables on the disk, in the format of the `lsm-tree` crate, whose tree the releases
+//! up to 0.5 use. Replacing the file `current` is the only step that changes the store.
 
 use super::CURRENT;
 use super::merge::LEVELS;

@@ -25,7 +25,7 @@ const UNNOTICED_PART: u64 = 64;
 #[derive(Default)]
 pub(in crate::store::engine) struct Findings {
     garbage_bytes: AtomicU64,
-    /// The part that no new value of the same size has replaced. No merge of levels will come for it.
+    /// The part that no new value of the same size has replaced. No merge will come for it.
     shrunk_bytes: AtomicU64,
     /// One more than the rows that checkpoints had written by then, or 0.
     stamp: AtomicU64,
@@ -151,7 +151,7 @@ pub(super) fn estimate(
 }
 
 /// The rows at random bytes of the file, without their values, each with its size and the bytes
-/// that it stands for. A table always gives the same ones, so that no repetition finds more by luck.
+/// that it stands for. A table always gives the same ones, so no repetition finds more by luck.
 fn sample(table: &Table) -> lsm_tree::Result<Vec<(InternalValue, u64, u64)>> {
     #[expect(clippy::disallowed_methods, reason = "the simulation replaces the engine")]
     let file = std::fs::File::open(&*table.path)?;

@@ -48,6 +48,7 @@ pub(super) struct Merges {
     /// Whether a step runs, or the last one has asked for another.
     pub(super) is_working: AtomicBool,
     holds_writes: AtomicBool,
+    needs_views_closed: AtomicBool,
     /// By checkpoints, since the start.
     written_rows: AtomicU64,
     read_bytes: AtomicU64,
@@ -107,6 +108,7 @@ impl Merges {
             garbage_bytes: self.garbage_bytes.load(Relaxed),
             extra_bytes: self.reserved_bytes.load(Relaxed) + self.output_bytes.load(Relaxed),
             holds_writes: self.holds_writes.load(Relaxed),
+            needs_views_closed: self.needs_views_closed.load(Relaxed),
         }
     }
 }
@@ -123,6 +125,8 @@ impl Engine {
         let mut state = lock(&merges.state);
         let (rows, space) = (merges.written_rows.load(Acquire), self.space());
         let table_bytes = self.options.table_bytes.0;
+        let is_short = self.need(space, false) != Need::Low;
+        merges.needs_views_closed.store(is_short && self.has_old_views(), Relaxed);
         if state.shortage.is_some_and(|then| {
             then.written_rows == rows && space.free < then.free_bytes + table_bytes / 4
         }) {
@@ -200,12 +204,16 @@ impl Engine {
         }
     }
 
+    fn has_old_views(&self) -> bool {
+        file_bytes(&lock(&self.unlisted)) > 2 * self.options.table_bytes.0
+    }
+
     /// Returns whether it has found a table to clean.
     fn free_garbage(&self, state: &mut State, need: Need, rows: u64) -> Result<bool, Stop> {
         let (tables, table_bytes) = (self.tables(), self.options.table_bytes.0);
         let room = self.space().free + lock(&self.reserve).bytes;
         // A table that a view keeps would take its space twice.
-        let has_old_views = file_bytes(&lock(&self.unlisted)) > 2 * table_bytes;
+        let has_old_views = self.has_old_views();
         let is_allowed = |table: &Arc<Table>| {
             garbage::remaining_bytes(table) <= room
                 && !(has_old_views && Arc::strong_count(table) > 1)

@@ -70,7 +70,8 @@ fn check_costs(tables: u64, merged_max: f64) {
         (0..count.min(400 * ROWS_PER_TABLE)).map(|at| (key_of(at % 8, at), Some(VALUE_BYTES)));
     let rising = Subject::new().write(rising);
     let figures = format!(
-        "{tables} tables: merged {random:.1} for new keys, {again:.1} for old and {rising:.1} for rising ones; sizes {sizes:.2?}"
+        "{tables} tables: merged {random:.1} for new keys, {again:.1} for old and {rising:.1} for \
+         rising ones; sizes {sizes:.2?}"
     );
     println!("{figures}");
     assert!(random <= merged_max && rising <= 3.5, "{figures}");
@@ -183,4 +184,27 @@ fn many_checkpoints_of_tombstones_free_a_disk_below_its_floor() {
     store.0.faults.capacity.store(used_bytes(&store.0) + (4 << 20), Relaxed);
     compact_all(&store);
     assert!(store.disk_bytes() < 20 << 20);
+}
+
+#[test]
+fn view_must_close_only_if_the_disk_needs_its_old_tables() {
+    let (_directory, store) = open(with_tables(32 << 10));
+    let overwrite = |byte| {
+        let row = |at| RowWrite { key: key_of(0, at), value: Some(vec![byte; 1_000].into()) };
+        store.write_sorted(&mut (0..1_000).map(row)).expect("there is space");
+        compact_all(&store);
+    };
+    let must_close = || {
+        compact_all(&store);
+        store.merge_status().needs_views_closed
+    };
+    overwrite(1);
+    let view = store.view();
+    overwrite(2);
+    store.0.faults.capacity.store(1 << 30, Relaxed);
+    assert!(!must_close());
+    store.0.faults.capacity.store(used_bytes(&store.0) + (256 << 10), Relaxed);
+    assert!(must_close());
+    drop(view);
+    assert!(!must_close());
 }
