@@ -1,4 +1,4 @@
-//! The calls of clients that give up, without a fault of the cluster.
+//! The calls of clients that give up.
 
 use super::node::Rig;
 use flotilla_api::redis::Value::Integer;
@@ -22,6 +22,26 @@ fn waiting_script_of_a_client_that_gave_up_writes_but_takes_nothing() {
         rig.poll();
         client.advance_to(state);
         assert_eq!(rig.run("LLEN a"), Integer(length), "{state:?}: {command}");
+    }
+}
+
+#[test]
+fn call_that_has_waited_for_a_leader_ends_if_its_client_gave_up() {
+    for (state, keys) in [(ClientState::Closed, 1), (ClientState::GaveUp, 0)] {
+        for text in [
+            "EVAL \"redis.call('set', 'b', 1)\" 0",
+            "EVAL \"redis.call('incr', 'b')\" 0",
+            "INCR a; INCR b",
+        ] {
+            let mut rig = Rig::new();
+            rig.state().leaderless = flotilla_types::Key::new("b").ok();
+            let (_, client) = rig.submit_for_client(text);
+            rig.settle();
+            client.advance_to(state);
+            rig.state().leaderless = None;
+            rig.settle();
+            assert_eq!(rig.run("EXISTS b"), Integer(keys), "{state:?}: {text}");
+        }
     }
 }
 
