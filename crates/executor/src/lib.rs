@@ -7,6 +7,7 @@
 //! | Module | Content |
 //! |---|---|
 //! | `client`, `read` | on the client's node: sends a call; runs one that only reads |
+//! | `large_strings` | also there: reads a part of a string without fetching all of it |
 //! | `receipt` | also there: recovers the reply of a call at format level 2 |
 //! | `host`, `stats` | the interface between an executor and its node |
 //! | `scheduler` | queues calls, runs them in passes, and commits their batches |
@@ -19,6 +20,7 @@
 mod client;
 mod fetch;
 mod host;
+mod large_strings;
 mod listing;
 mod pools;
 mod purger;
@@ -33,8 +35,9 @@ pub use client::{call, call_within, reply_of, request_of, timeout_of, write_time
 pub use fetch::first_rows;
 pub use flotilla_commands::NoReplicas;
 pub use host::{Host, Options};
+pub use large_strings::fetch_limit;
 pub use purger::purge;
-pub use read::{fetch_limit, read, read_with};
+pub use read::{read, read_with};
 pub use receipt::call_with_receipt;
 pub use scheduler::{Executor, SharedState, SlowResult, SlowRun};
 pub use stats::Stats;

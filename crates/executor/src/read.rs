@@ -3,20 +3,21 @@
 //! The heads are read linearizably, and need no checks afterwards. A page with the checksum that
 //! its parent has belongs to that moment too, whichever replica it comes from.
 
+use crate::large_strings::{self, fetch_limit};
 use crate::pools::CallPools;
 use crate::{call, fetch};
 use bytes::Bytes;
 use flotilla_api::http::TIMEOUT_DEFAULT;
 use flotilla_api::redis::{Protocol, Value};
 use flotilla_commands::{
-    Attempt, CallLimits, CallReply, CallRequest, Caller, Command, Context, Delay, Environment,
-    Flags, Found, LocalStore, Pass, Scripts, Source, Stop, Wanted, damage_text,
+    Attempt, CallLimits, CallReply, CallRequest, Caller, Context, Delay, Environment, Found,
+    LocalStore, Pass, Scripts, Source, Stop, Wanted, damage_text,
 };
 use flotilla_gateway::requests::Row;
 use flotilla_gateway::{Gateway, requests};
 use flotilla_protocol::call::Privileges;
 use flotilla_protocol::request::{Cause, Failure, FailureReason};
-use flotilla_types::{Feature, Instant, Key, Stored};
+use flotilla_types::{Instant, Key, Stored};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -27,12 +28,9 @@ const KEYS_MAX: usize = 256;
 /// Besides the values of its keys.
 const RUN_BYTES_MAX: usize = 1 << 20;
 /// A read does not wait with more bytes of pages. Only an executor limits the sum of such reads.
-const HELD_BYTES_MAX: usize = 128 << 10;
+pub(crate) const HELD_BYTES_MAX: usize = 128 << 10;
 /// Each level of a tree may need a run.
 const RUNS_MAX: usize = 12;
-/// See [`fetch_limit`].
-const FETCHED_BYTES_MIN: u32 = 40 << 10;
-const FETCHED_BYTES_PER_KEY: u32 = 1 << 10;
 
 /// Some keys as of one moment, and the pages that were fetched for them.
 struct Snapshot<'a> {
@@ -71,14 +69,22 @@ pub async fn read(
     keys.sort_unstable();
     keys.dedup();
     let commands = request.commands.iter().map(|invocation| invocation.command);
-    let value_bytes_max =
-        fetch_limit(node, commands, keys.iter()).or(request.reply_space.filter(|_| keys.len() > 1));
-    let privileges = Privileges { value_bytes_max, ..Privileges::TRY };
-    let heads = match fetch::read_with(privileges, node, &keys, deadline).await {
-        Err(failure) if is_too_large(&failure) || failure.cause() == Some(Cause::KeysInUse) => {
-            return call(node, request).await;
+    let limit = fetch_limit(node, commands, keys.iter());
+    let found = if let Some(limit) = limit
+        && Box::pin(large_strings::exceed(limit, node, local_store, &keys, deadline)).await
+    {
+        Box::pin(large_strings::confirmed_copies(node, &keys, deadline)).await
+    } else {
+        let value_bytes_max = limit.or(request.reply_space.filter(|_| keys.len() > 1));
+        let privileges = Privileges { value_bytes_max, ..Privileges::TRY };
+        fetch::read_with(privileges, node, &keys, deadline).await.map(Some)
+    };
+    let heads = match found {
+        Ok(Some(heads)) => heads,
+        Err(failure) if !is_too_large(&failure) && failure.cause() != Some(Cause::KeysInUse) => {
+            return Err(failure);
         }
-        heads => heads?,
+        _ => return call(node, request).await,
     };
     let head_bytes: usize = heads.iter().flatten().map(|head| head.value.len()).sum();
     let run = |pass: &mut Pass, attempt: &Attempt| {
@@ -119,21 +125,6 @@ pub async fn read(
     }
     drop(snapshot);
     call(node, request).await
-}
-
-/// The bytes that a node fetches for commands that need only parts of their values. With larger
-/// values, they run at the leader.
-pub fn fetch_limit<'a>(
-    node: &dyn Gateway,
-    mut commands: impl Iterator<Item = &'static Command>,
-    keys: impl Iterator<Item = &'a Key> + Clone,
-) -> Option<u32> {
-    if !commands.any(|command| command.has(Flags::READS_PART)) || !node.allows(Feature::Calls) {
-        return None;
-    }
-    let slots = node.slots();
-    let is_remote = keys.clone().any(|key| !node.leads(slots.shard_of(key)));
-    is_remote.then(|| FETCHED_BYTES_MIN + FETCHED_BYTES_PER_KEY * keys.count() as u32)
 }
 
 /// An executor needs no space for the rows of its own replicas.

@@ -4,7 +4,7 @@
 use crate::handle::NodeHandle;
 use flotilla_commands::{LocalRow, LocalStore};
 use flotilla_node::LocalRows;
-use flotilla_types::{Instant, Key};
+use flotilla_types::{Instant, Key, Timestamp};
 use std::cell::OnceCell;
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,13 +22,22 @@ impl NodeHandle {
     }
 }
 
-impl LocalStore for CachedLocalStore<'_> {
-    fn row(&self, key: &Key) -> Option<LocalRow> {
-        let rows = self.rows.get_or_init(|| {
+impl CachedLocalStore<'_> {
+    fn rows(&self) -> &LocalRows {
+        self.rows.get_or_init(|| {
             let store = Arc::clone(&self.node.shared().cached_rows);
             self.node.with_node(|node| node.local_rows(store))
-        });
-        rows.row(key)
+        })
+    }
+}
+
+impl LocalStore for CachedLocalStore<'_> {
+    fn row(&self, key: &Key) -> Option<LocalRow> {
+        self.rows().row(key)
+    }
+
+    fn clock(&self, key: &Key) -> Option<Timestamp> {
+        Some(self.rows().shard_of(key)?.clock)
     }
 
     fn now(&self) -> Instant {

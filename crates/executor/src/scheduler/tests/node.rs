@@ -395,7 +395,7 @@ impl State {
         if let Some(mutation) = operation.mutation() {
             return OperationResult::Written(self.write(mutation));
         }
-        self.fetched_rows += 1;
+        self.fetched_rows += usize::from(operation.is_get());
         let Some(Stored { head, value }) = self.rows.get(operation.key()).cloned() else {
             return OperationResult::Absent;
         };
