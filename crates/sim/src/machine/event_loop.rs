@@ -219,6 +219,8 @@ impl World {
 
     /// Tests that set clocks do so in a healed world.
     fn check_time(&mut self, number: HostNumber) {
+        // The turn may have changed which nodes count.
+        self.note_wrong_clocks(number);
         if self.healed || self.time_lost.is_some() {
             return;
         }
