@@ -33,7 +33,8 @@ pub struct RoutedCall {
     /// fails instead of waiting for a leader. Only the client's node knows this.
     #[borsh(skip)]
     pub ticket_key: Option<Key>,
-    /// Whether an earlier attempt has met a failover. Only the client's node knows this.
+    /// Whether an earlier attempt has met a failover or a full executor. Only the client's node
+    /// knows this.
     #[borsh(skip)]
     pub was_held_up: bool,
 }

@@ -58,7 +58,7 @@ pub struct CallRequest {
     pub returns_job: bool,
     /// Needs `Feature::Ages`.
     pub hints: Hints,
-    /// Whether an earlier attempt has met a failover. It is not encoded.
+    /// Whether an earlier attempt has met a failover or a full executor. It is not encoded.
     pub was_held_up: bool,
 }
 

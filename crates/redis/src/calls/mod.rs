@@ -132,7 +132,11 @@ pub(crate) async fn send(
                 }
                 (request.route, running) = (None, None)
             }
-            Some(Remedy::Pause(time)) => node.sleep(time).await,
+            Some(Remedy::Pause(time)) => {
+                // Newer calls pass it meanwhile, so it must end if its client gives up.
+                request.was_held_up = true;
+                node.sleep(time).await
+            }
             Some(Remedy::Reserve(bytes)) => {
                 space = bytes;
                 drop(promise);

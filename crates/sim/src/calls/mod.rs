@@ -97,6 +97,8 @@ pub struct Calls {
     orders: RefCell<Vec<Order>>,
     /// Executors have pages of the usual size, and enough memory.
     pub has_usual_sizes: Cell<bool>,
+    /// Each call is refused, as if its executor had no memory for it.
+    pub has_full_executors: Cell<bool>,
     has_events: OnceCell<bool>,
     /// The highest acknowledged value of each key that clients cache.
     cached_counts: RefCell<BTreeMap<String, i64>>,

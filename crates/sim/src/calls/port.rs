@@ -186,7 +186,9 @@ impl Gateway for Port {
         if let Some(sweep) = request.transaction().filter(|transaction| is_sweep(transaction)) {
             self.calls.sweeps.borrow_mut().push(sweep.clone());
         }
-
+        if request.call().is_some() && self.calls.has_full_executors.get() {
+            return Box::pin(ready(Reply::Failed(Failure::executor_is_full())));
+        }
         if is_batch_of_pipeline(&request) && self.below(BATCHES_PER_REFUSAL) == 0 {
             let failure = Failure::not_applied(FailureReason::TooLarge, pipelines::BATCH_REFUSAL);
             return Box::pin(ready(Reply::Failed(failure)));

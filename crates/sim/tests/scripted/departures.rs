@@ -133,6 +133,25 @@ fn write_that_was_read_before_a_pause_waits_for_news_of_its_client() {
 }
 
 #[test]
+fn call_that_a_full_executor_has_refused_ends_with_its_client() {
+    let mut world = start(3, None);
+    let calls = world.calls.clone().expect("the run has Redis clients");
+    calls.has_full_executors.set(true);
+    finish(&mut world, 0, seconds(5), async move |client| {
+        let mut connection = client.open();
+        let socket = connection.state();
+        let give_up = async {
+            client.port.sleep(TIMEOUT).await;
+            socket.close();
+            client.port.sleep(TIMEOUT).await;
+            calls.has_full_executors.set(false);
+        };
+        assert!(join(connection.ask("HSET order state pending"), give_up).await.0.is_err());
+        assert_eq!(client.open().ask("EXISTS order").await, Ok(Value::Integer(0)));
+    });
+}
+
+#[test]
 fn pops_of_connections_that_the_node_has_closed_take_nothing() {
     for pop in ["BRPOP % 0", "BRPOP empty % 0", "EVAL return(redis.call('RPOP','%')) 0"] {
         let mut world = start(3, None);
