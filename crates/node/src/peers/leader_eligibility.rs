@@ -70,7 +70,9 @@ pub(super) struct LeaderEligibility {
     wrong_clock: Option<Instant>,
     /// Why this node should not lead.
     own: Option<DegradedReason>,
-    has_merge_backlog: bool,
+    /// Until when merges count as holding writes back. The store reports that anew for each
+    /// checkpoint, and leaderships must not return in between.
+    merge_backlog: Option<Instant>,
     next_message: Instant,
     /// Degraded peers, and when they last reported it.
     peers: IdMap<NodeId, (DegradedReason, Instant)>,
@@ -167,7 +169,7 @@ impl LeaderEligibility {
             clock_off: None,
             wrong_clock: None,
             own: None,
-            has_merge_backlog: false,
+            merge_backlog: None,
             next_message: now,
             peers: IdMap::new(),
             pausing: IdMap::new(),
@@ -212,7 +214,10 @@ impl LeaderEligibility {
     fn watch(&mut self, signs: Signs, offset_ms: Option<i64>, now: Instant) -> bool {
         self.last_timer = self.last_timer + signs.planned_sleep;
         self.oldest_apply = aged(self.oldest_apply, signs.oldest_apply_job);
-        self.has_merge_backlog = signs.has_merge_backlog;
+        if signs.has_merge_backlog {
+            self.merge_backlog = Some(now + DEGRADED_TIME);
+        }
+        self.merge_backlog.take_if(|until| *until <= now);
         self.note(signs.oldest_log_job, now);
         self.note_clock(offset_ms, now);
         let reason = match signs {
@@ -222,7 +227,7 @@ impl LeaderEligibility {
             _ if let Some((reason @ DegradedReason::SlowDisk, _)) = self.slow => Some(reason),
             _ if self.wrong_clock.is_some() => Some(DegradedReason::WrongClock),
             Signs { has_damaged_table: true, .. } => Some(DegradedReason::DamagedStore),
-            Signs { has_merge_backlog: true, .. } => Some(DegradedReason::MergeBacklog),
+            _ if self.merge_backlog.is_some() => Some(DegradedReason::MergeBacklog),
             // Pauses come last, because they may be ignored.
             _ => self.slow.map(|(reason, _)| reason),
         };
@@ -247,7 +252,7 @@ impl LeaderEligibility {
         }
         self.oldest_log_job = aged(self.oldest_log_job, oldest);
         // Entries that wait for merges say nothing about the disk.
-        let factor = if self.has_merge_backlog { 5 } else { 1 };
+        let factor = if self.merge_backlog.is_some() { 5 } else { 1 };
         if lasts(self.oldest_log_job, self.stall_ticks)
             || lasts(self.oldest_apply, factor * self.hang_ticks())
             || self.has_hanging_read
@@ -328,6 +333,18 @@ mod tests {
         }));
         reasons.dedup();
         assert_eq!(reasons, [DegradedReason::MergeBacklog, DegradedReason::SlowDisk].map(Some));
+    }
+
+    #[test]
+    fn backlog_of_merges_lasts_from_one_checkpoint_to_the_next() {
+        let mut eligibility = LeaderEligibility::new(at(0));
+        let mut reasons = Vec::from_iter((0..40_000).step_by(20).map(|ms| {
+            let has_merge_backlog = ms < 20_000 && ms % 3_000 < 1_000;
+            eligibility.watch(Signs { has_merge_backlog, ..Signs::default() }, None, at(ms));
+            eligibility.own()
+        }));
+        reasons.dedup();
+        assert_eq!(reasons, [Some(DegradedReason::MergeBacklog), None]);
     }
 
     #[test]

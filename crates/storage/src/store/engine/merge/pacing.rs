@@ -16,11 +16,10 @@ pub(in crate::store::engine) const RUNS_SLOW: usize = 64;
 /// With more, a checkpoint first merges the newest ones itself.
 const RUNS_SELF_MERGING: usize = 220;
 const PAUSE: Duration = Duration::from_millis(100);
-const PAUSES_MAX: usize = 100;
+/// A write can wait for two checkpoints, and must not reach its timeout of 10 s.
+const PAUSES_MAX: usize = 40;
 /// After this many pauses, the node reports a backlog.
 const PAUSES_NOTICED: usize = 10;
-/// While merges need the last space, slow writes are better than refused ones.
-const PAUSES_FOR_SPACE: usize = 50;
 
 impl Engine {
     /// Blocks until the merge may continue or must end.
@@ -70,6 +69,7 @@ impl Engine {
         let has_too_many = tables.checkpoints() >= 2 * RUNS_DUE && space.lacks(waiting_bytes);
         let lacks_space =
             space.accepts_puts() && (has_too_many || self.need(space, false) == Need::Urgent);
-        for_runs.max(if lacks_space { PAUSES_FOR_SPACE } else { 0 })
+        // While merges need the last space, slow writes are better than refused ones.
+        if lacks_space { PAUSES_MAX } else { for_runs }
     }
 }
