@@ -3,6 +3,7 @@
 
 use flotilla_protocol::restore::ShardState;
 use flotilla_protocol::watch::{Listed, Mark, Position};
+use flotilla_types::page::{read_number, write_number};
 use flotilla_types::{Key, ShardId, Slots, Space, Timestamp};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -51,22 +52,22 @@ pub(crate) fn encode(cursors: &[ShardCursor], seed: u64) -> Vec<u8> {
     let mut sorted = Vec::from_iter(cursors);
     sorted.sort_by_key(|cursor| cursor.slots);
     id.push(FORMAT);
-    put_number(&mut id, lowest);
-    put_number(&mut id, latest);
+    write_number(lowest, &mut id);
+    write_number(latest, &mut id);
     for ShardCursor { slots, shard, position, clock, listed } in sorted {
-        put_number(&mut id, slots.width().into());
-        put_number(&mut id, shard.0.into());
-        put_number(&mut id, latest - clock.0);
+        write_number(slots.width().into(), &mut id);
+        write_number(shard.0.into(), &mut id);
+        write_number(latest - clock.0, &mut id);
         // An odd number announces a key.
         let progress = match listed {
             Listed::None => 0,
             Listed::All => 2 * (position.0 - lowest + 1),
             Listed::Through(_) => 2 * (position.0 - lowest + 1) + 1,
         };
-        put_number(&mut id, progress);
+        write_number(progress, &mut id);
         if let Listed::Through(key) = listed {
             let space = u64::from(key.space().number());
-            put_number(&mut id, space << LENGTH_BITS | key.as_bytes().len() as u64);
+            write_number(space << LENGTH_BITS | key.as_bytes().len() as u64, &mut id);
             id.extend(key.as_bytes());
         }
     }
@@ -118,19 +119,10 @@ pub(crate) fn decode(
     (cursors.len() <= 4 * shards as usize + 64).then_some(cursors)
 }
 
-fn put_number(out: &mut Vec<u8>, mut number: u64) {
-    while number >= 0x80 {
-        out.push(number as u8 | 0x80);
-        number >>= 7;
-    }
-    out.push(number as u8);
-}
-
 /// Positions have 54 bits, so 8 bytes are enough.
 fn take_number(rest: &mut &[u8]) -> Option<u64> {
-    let last = rest.iter().take(8).position(|byte| *byte < 0x80)?;
-    let bytes = rest.split_off(..=last)?;
-    Some(bytes.iter().rfold(0, |number, byte| number << 7 | u64::from(byte & 0x7F)))
+    let length = rest.len();
+    read_number(rest).filter(|_| length - rest.len() <= 8)
 }
 
 #[cfg(test)]

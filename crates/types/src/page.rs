@@ -215,7 +215,7 @@ pub fn read_bytes<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
 
 /// LEB128.
 #[inline]
-fn write_number(mut number: u64, out: &mut Vec<u8>) {
+pub fn write_number(mut number: u64, out: &mut Vec<u8>) {
     while number >= 0x80 {
         out.push(number as u8 | 0x80);
         number >>= 7;
@@ -224,7 +224,7 @@ fn write_number(mut number: u64, out: &mut Vec<u8>) {
 }
 
 #[inline(always)]
-fn read_number(rest: &mut &[u8]) -> Option<u64> {
+pub fn read_number(rest: &mut &[u8]) -> Option<u64> {
     let first = *rest.split_off_first()?;
     if first < 0x80 {
         return Some(first.into());

@@ -3,40 +3,11 @@
 //! It is a list of edits. Each has the number of old bytes to copy, the number and the content of
 //! new bytes, and the number of old bytes to skip. The rest of the old value follows.
 
+use flotilla_types::page::{read_bytes, read_number, write_bytes, write_number};
+
 /// A shorter match is probably chance, and saves little.
 const MATCH_BYTES: usize = 12;
 const TABLE_BITS: u32 = 12;
-
-/// LEB128.
-pub(super) fn put_number(out: &mut Vec<u8>, mut number: u64) {
-    while number >= 0x80 {
-        out.push(number as u8 | 0x80);
-        number >>= 7;
-    }
-    out.push(number as u8);
-}
-
-pub(super) fn take_number(bytes: &mut &[u8]) -> Option<u64> {
-    let mut number = 0;
-    for shift in (0..u64::BITS).step_by(7) {
-        let byte = *bytes.split_off_first()?;
-        number |= u64::from(byte & 0x7f) << shift;
-        if byte < 0x80 {
-            return Some(number);
-        }
-    }
-    None
-}
-
-pub(super) fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
-    put_number(out, bytes.len() as u64);
-    out.extend_from_slice(bytes);
-}
-
-pub(super) fn take_bytes<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
-    let length = take_number(bytes)?;
-    bytes.split_off(..length as usize)
-}
 
 fn shared_start(old: &[u8], new: &[u8]) -> usize {
     old.iter().zip(new).take_while(|(left, right)| left == right).count()
@@ -79,9 +50,9 @@ pub(super) fn between(old: &[u8], new: &[u8]) -> Vec<u8> {
     while !old.is_empty() || !new.is_empty() {
         let copied = shared_start(old, new);
         let (added, skipped) = next_match(&old[copied..], &new[copied..]);
-        put_number(&mut edits, copied as u64);
-        put_bytes(&mut edits, &new[copied..copied + added]);
-        put_number(&mut edits, skipped as u64);
+        write_number(copied as u64, &mut edits);
+        write_bytes(&new[copied..copied + added], &mut edits);
+        write_number(skipped as u64, &mut edits);
         old = &old[copied + skipped..];
         new = &new[copied + added..];
     }
@@ -92,9 +63,9 @@ pub(super) fn between(old: &[u8], new: &[u8]) -> Vec<u8> {
 pub(super) fn apply(mut old: &[u8], mut edits: &[u8]) -> Option<Vec<u8>> {
     let mut new = Vec::with_capacity(old.len() + edits.len());
     while !edits.is_empty() {
-        new.extend_from_slice(old.split_off(..take_number(&mut edits)? as usize)?);
-        new.extend_from_slice(take_bytes(&mut edits)?);
-        old.split_off(..take_number(&mut edits)? as usize)?;
+        new.extend_from_slice(old.split_off(..read_number(&mut edits)? as usize)?);
+        new.extend_from_slice(read_bytes(&mut edits)?);
+        old.split_off(..read_number(&mut edits)? as usize)?;
     }
     new.extend_from_slice(old);
     Some(new)

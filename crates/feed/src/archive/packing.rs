@@ -5,12 +5,13 @@
 
 use super::Outdated;
 use super::deferred::DeferredEdits;
-use super::difference::{self, put_bytes, put_number, take_bytes, take_number};
+use super::difference;
 use super::shelf::{self, PLACE_BYTES, PLACES_MAX, Scratch, Shelf};
 use super::{Archive, ArchiveError, ArchiveFile, FileName, Files, Header};
 use crate::Block;
 use bytes::Bytes;
 use flotilla_protocol::watch::{ChangeKind, KeyChange};
+use flotilla_types::page::{read_bytes, read_number, write_bytes, write_number};
 use flotilla_types::{Key, Pages, Tag, Version};
 use futures_util::TryStreamExt;
 use std::collections::BTreeMap;
@@ -98,20 +99,20 @@ impl Packer {
                 if let Some(old) = old
                     && let Some(edits) = edits_between(&old, &row)
                 {
-                    put_number(&mut edited, place as u64);
-                    put_number(&mut edited, row.version.0.wrapping_sub(old.version.0));
-                    put_bytes(&mut edited, &edits);
+                    write_number(place as u64, &mut edited);
+                    write_number(row.version.0.wrapping_sub(old.version.0), &mut edited);
+                    write_bytes(&edits, &mut edited);
                     self.edited_bytes += row.value.len() as u64;
                     continue;
                 }
-                put_number(&mut shelved, block.changes.len() as u64);
-                put_number(&mut shelved, place as u64);
+                write_number(block.changes.len() as u64, &mut shelved);
+                write_number(place as u64, &mut shelved);
             }
             block.changes.push(row);
         }
         let mut section = block.encode();
         section.reserve_exact(edited.len() + shelved.len() + size_of::<u64>());
-        put_bytes(&mut section, &edited);
+        write_bytes(&edited, &mut section);
         section.extend(shelved);
         section
     }
@@ -149,28 +150,28 @@ impl Packer {
 }
 
 fn take_place(bytes: &mut &[u8]) -> Option<usize> {
-    take_number(bytes).map(|place| place as usize).filter(|place| *place < PLACES_MAX)
+    read_number(bytes).map(|place| place as usize).filter(|place| *place < PLACES_MAX)
 }
 
 fn take_edit<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
     let start = *bytes;
-    take_number(bytes)?;
-    take_bytes(bytes)?;
+    read_number(bytes)?;
+    read_bytes(bytes)?;
     Some(&start[..start.len() - bytes.len()])
 }
 
 fn apply_edits(old: Option<KeyChange>, mut edits: &[u8]) -> Option<KeyChange> {
     let mut row = KeyChange { kind: ChangeKind::Update, ..old? };
     while !edits.is_empty() {
-        row.version.0 = row.version.0.wrapping_add(take_number(&mut edits)?);
-        row.value = difference::apply(&row.value, take_bytes(&mut edits)?)?.into();
+        row.version.0 = row.version.0.wrapping_add(read_number(&mut edits)?);
+        row.value = difference::apply(&row.value, read_bytes(&mut edits)?)?.into();
     }
     Some(row).filter(shelf::fits)
 }
 
 fn skip_edit(key: Option<Key>, edited: &mut &[u8]) -> Option<KeyChange> {
-    let version = Version(take_number(edited)?);
-    take_bytes(edited)?;
+    let version = Version(read_number(edited)?);
+    read_bytes(edited)?;
     let value = Bytes::from_static(&[0; PLACE_BYTES / 2]);
     Some(KeyChange {
         kind: ChangeKind::Update,
@@ -240,7 +241,7 @@ impl Unpacker {
         is_needed: &dyn Fn(u128) -> bool,
     ) -> Result<(), ArchiveError> {
         let damaged = || ArchiveError::Damaged(name);
-        let mut edited = take_bytes(&mut rest).ok_or_else(damaged)?;
+        let mut edited = read_bytes(&mut rest).ok_or_else(damaged)?;
         while !edited.is_empty() {
             let place = take_place(&mut edited).ok_or_else(damaged)?;
             if let Some(keys) = &self.keys {
@@ -261,7 +262,7 @@ impl Unpacker {
             block.changes.push(row);
         }
         while !rest.is_empty() {
-            let row = take_number(&mut rest).and_then(|at| block.changes.get(at as usize));
+            let row = read_number(&mut rest).and_then(|at| block.changes.get(at as usize));
             let row = row.filter(|row| shelf::fits(row)).ok_or_else(damaged)?;
             let place = take_place(&mut rest).ok_or_else(damaged)?;
             // Even without edits, this shows whether the temporary file has room.
