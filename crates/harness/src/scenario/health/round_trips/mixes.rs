@@ -2,15 +2,19 @@
 
 use super::Bench;
 use super::commands::{QUIET_COMMITS, encode, median_time, repeat};
+use crate::node_client::metric;
 use crate::report::{Report, Summary};
 use crate::scenario::compare_redis::exchange;
 use crate::scenario::compare_redis::pipelines::Pipelines;
 use flotilla_client::Connection;
+use std::collections::BTreeMap;
 use std::time::Instant;
 use tokio::time::sleep;
 
 const COMMITS_MAX: f64 = 5.0;
 const GENERATED_PER_ROUND: usize = 16;
+const WORK: [&str; 6] =
+    ["calls", "call_runs", "call_slow_runs", "call_fetches", "call_commits", "call_reservations"];
 /// Repetitions, and their commands. `1KB` stands for a value of that size.
 const MIXES: &[(usize, &str)] = &[
     (1_000, "HMGET hash:@ a b;"),
@@ -56,13 +60,14 @@ pub(super) async fn count(bench: &Bench<'_>, report: &mut Report) -> anyhow::Res
         let mut commands = pipelines.choose_joinable(1_000 >> (round % 8));
         commands.retain(|words| !has_undeclared_keys(words));
         sleep(pause).await;
+        let before = count_work(bench).await?;
         let began = Instant::now();
         exchange(&mut connection, &commands).await?;
         let count = began.elapsed().div_duration_f64(bench.commit());
         if count > COMMITS_MAX {
-            let names = Vec::from_iter(commands.iter().take(30).map(|words| words[0].as_str()));
-            report
-                .figure(format!("{} commands from {}, C", commands.len(), names.join(" ")), count);
+            let mut work = count_work(bench).await?;
+            work.iter_mut().for_each(|(name, total)| *total -= before[name]);
+            report.figure(format!("{} commands took {count:.1} C", commands.len()), work);
         }
         counts.push(count);
     }
@@ -70,6 +75,18 @@ pub(super) async fn count(bench: &Bench<'_>, report: &mut Report) -> anyhow::Res
     report.figure("generated pipelines, C", counts);
     report.ratio("the worst generated pipeline, C", counts.worst, ..=COMMITS_MAX);
     Ok(())
+}
+
+/// The counters that explain a slow pipeline, as sums over all nodes.
+async fn count_work(bench: &Bench<'_>) -> anyhow::Result<BTreeMap<&'static str, u64>> {
+    let mut totals = BTreeMap::new();
+    for name in WORK {
+        for address in bench.site.cluster.addresses() {
+            *totals.entry(name).or_default() +=
+                metric(address, &format!("flotilla_{name}_total")).await?;
+        }
+    }
+    Ok(totals)
 }
 
 /// Such a script needs a round trip for each key that it finds, so the target excludes it.
