@@ -204,7 +204,7 @@ pub trait StateStore: Clone + Send + Sync + 'static {
     /// Gives up the space that the store has reserved for a full disk.
     fn release_reserve(&self) {}
 
-    /// Whether there is space on the disk for rows of this size. It releases the reserve for them.
+    /// Whether there is space on the disk for rows of this size.
     fn has_room(&self, _bytes: usize) -> bool {
         true
     }

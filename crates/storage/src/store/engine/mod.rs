@@ -159,7 +159,11 @@ impl Engine {
         if replaced.is_ok() || list.is_in_doubt {
             change.added.iter().for_each(|table| table.keep_file());
         }
-        replaced.inspect_err(|_| lock(&self.reserve).release())?;
+        let drops_rows = !change.keeps_rows && !change.removed.is_empty();
+        if replaced.is_err() && drops_rows {
+            lock(&self.reserve).release();
+        }
+        replaced?;
         *lock(&self.newest) = Arc::new(new);
         let moved = BTreeSet::from_iter(change.added.iter().map(|table| table.id()));
         let removed = change.removed.into_iter().filter(|table| !moved.contains(&table.id()));
@@ -240,9 +244,6 @@ impl StateStore for EngineStore {
             .try_for_each(|row| output.add_new(row))
             .and_then(|()| engine.add_run(output.take()?));
         engine.rows.remove(&keys);
-        if matches!(written, Err(StoreError::DiskFull(_))) {
-            lock(&engine.reserve).release();
-        }
         written
     }
 
@@ -264,11 +265,7 @@ impl StateStore for EngineStore {
 
     fn has_room(&self, bytes: usize) -> bool {
         // The log grows meanwhile. Without any space, even deletes could not be written.
-        let fits = || self.0.space().free >= bytes as u64 / 2 * 3;
-        if !fits() {
-            self.release_reserve();
-        }
-        fits()
+        self.0.space().free >= bytes as u64 / 2 * 3
     }
 
     fn release_reserve(&self) {

@@ -30,6 +30,9 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLock
 const CHECKPOINT_BYTES_DEFAULT: usize = 64 << 20;
 /// A checkpoint is advised when slow scans have read this many together.
 const SCANNED_TOMBSTONES_MAX: usize = 100_000;
+/// Only a checkpoint with this many deleted rows gets the reserve of a full disk. Otherwise the
+/// program that has filled the disk would take that space too, before anyone deletes keys.
+const RESERVE_TOMBSTONES_MIN: usize = 64;
 
 /// Clones share the store.
 #[derive(Clone, Debug)]
@@ -58,6 +61,8 @@ struct Layers {
     written: Memtable,
     /// The memory of `written`.
     written_bytes: usize,
+    /// About how many deleted rows the engine does not have yet.
+    tombstones: usize,
     /// Deleted rows that slow scans have read since the last checkpoint began.
     scanned_tombstones: Arc<AtomicUsize>,
 }
@@ -133,10 +138,19 @@ impl<S: StateStore> RecentStore<S> {
         }
     }
 
+    fn release_reserve_for_deletes(&self) {
+        if self.read().tombstones >= RESERVE_TOMBSTONES_MIN {
+            self.engine.release_reserve();
+        }
+    }
+
     /// Begins a checkpoint, and returns its rows and those of the previous one.
     fn begin_checkpoint(&self) -> Result<(SortedRows, Memtable), StoreError> {
         let mut state = self.wait_for_checkpoint()?;
         let bytes = self.read().recent.sorted.bytes;
+        if !self.engine.has_room(bytes) {
+            self.release_reserve_for_deletes();
+        }
         if !self.engine.has_room(bytes) {
             return Err(StoreError::DiskFull(std::io::ErrorKind::StorageFull.into()));
         }
@@ -152,6 +166,7 @@ impl<S: StateStore> RecentStore<S> {
     }
 
     fn finish_checkpoint(&self, rows: &SortedRows) -> Result<(), StoreError> {
+        let tombstones = self.read().tombstones;
         let written = if rows.bytes == 0 {
             Ok(())
         } else {
@@ -160,8 +175,15 @@ impl<S: StateStore> RecentStore<S> {
         match written {
             // Views now read them from the disk, as a scrub must. Single reads still find them by
             // their hash.
-            Ok(()) => self.change().written.sorted = SortedRows::default(),
-            Err(StoreError::DiskFull(_)) => self.change().take_back(),
+            Ok(()) => {
+                let mut layers = self.change();
+                layers.written.sorted = SortedRows::default();
+                layers.tombstones -= tombstones;
+            }
+            Err(StoreError::DiskFull(_)) => {
+                self.change().take_back();
+                self.release_reserve_for_deletes();
+            }
             // Without them, a view would be older than the state.
             Err(_) => {}
         }
@@ -213,6 +235,7 @@ impl<S: StateStore> StateStore for RecentStore<S> {
     fn write(&self, batch: WriteBatch) -> Result<(), StoreError> {
         let mut layers = self.change();
         for row in batch.rows {
+            layers.tombstones += usize::from(row.value().is_none());
             layers.recent.insert(row);
         }
         let is_full = layers.recent.memory_bytes() > self.checkpoint_bytes / 2 * 3;

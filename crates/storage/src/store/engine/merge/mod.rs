@@ -123,6 +123,9 @@ impl Engine {
         }
         self.delete_unused();
         let mut state = lock(&merges.state);
+        if state.shortage.is_some() && self.garbage_would_admit_puts() {
+            lock(&self.reserve).release();
+        }
         let (rows, space) = (merges.written_rows.load(Acquire), self.space());
         let table_bytes = self.options.table_bytes.0;
         let is_short = self.need(space, false) != Need::Low;
@@ -143,12 +146,8 @@ impl Engine {
             written_rows: rows,
             free_bytes: space.free.min(self.space().free),
         });
-        if state.shortage.is_some() && !self.space().accepts_puts() {
-            lock(&self.reserve).release();
-        } else {
-            let store_bytes = self.tables().totals.file_bytes;
-            lock(&self.reserve).adapt(&self.disk, self.space(), store_bytes, table_bytes);
-        }
+        let store_bytes = self.tables().totals.file_bytes;
+        lock(&self.reserve).adapt(&self.disk, self.space(), store_bytes, table_bytes);
         if !matches!(result, Ok(true)) {
             state.rested_at = Some(rows);
             merges.is_working.store(false, Relaxed);
@@ -156,6 +155,14 @@ impl Engine {
         }
         self.note_relief();
         result
+    }
+
+    /// Whether puts are refused, but would pass without the garbage and the reserve. For less,
+    /// the reserve is kept until keys are deleted.
+    fn garbage_would_admit_puts(&self) -> bool {
+        let space = self.space();
+        let gain = self.merges.garbage_bytes.load(Relaxed) + lock(&self.reserve).bytes;
+        !space.accepts_puts() && Space { free: space.free + gain, ..space }.accepts_puts()
     }
 
     fn run_step(&self, state: &mut State, rows: u64, space: Space) -> Result<bool, Stop> {
@@ -252,9 +259,6 @@ impl Engine {
     /// A table that becomes small takes its small neighbors along.
     fn clean(&self, run: usize, table: &Arc<Table>, need: Need) -> Result<(), Stop> {
         let (tables, remaining) = (self.tables(), garbage::remaining_bytes(table));
-        if remaining > self.space().free {
-            lock(&self.reserve).release();
-        }
         let joins = need != Need::Urgent && remaining < self.options.table_bytes.0 / 2;
         let small_bytes = tables.totals.sizes(&self.options).table_bytes / choice::SMALL_PART;
         let old = choice::with_neighbors(
