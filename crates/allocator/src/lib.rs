@@ -8,6 +8,8 @@ use flotilla_types::ByteSize;
 use libc::{c_int, c_long, c_ulong};
 use mimalloc::MiMalloc;
 use std::alloc::{GlobalAlloc, Layout};
+use std::time::Duration;
+use std::{io, thread};
 
 /// From this budget on, the reserve covers the allocator's defaults.
 const LARGE_BUDGET_BYTES: u64 = 1 << 30;
@@ -19,6 +21,8 @@ const PAGE_RECLAIM_ON_FREE: c_int = 35;
 const NEVER: c_long = -1;
 /// `mi_option_page_full_retain`
 const PAGE_FULL_RETAIN: c_int = 36;
+/// As often as mimalloc returns freed pages by default.
+const RETURN_INTERVAL: Duration = Duration::from_secs(1);
 
 #[global_allocator]
 static ALLOCATOR: Allocator = Allocator;
@@ -57,6 +61,8 @@ unsafe impl GlobalAlloc for Allocator {
 unsafe extern "C" {
     fn mi_malloc(bytes: usize) -> *mut u8;
     fn mi_option_set_default(option: c_int, value: c_long);
+    fn mi_thread_init();
+    fn mi_collect(force: bool);
 }
 
 /// Makes the allocator return freed memory soon if the budget is small.
@@ -77,5 +83,50 @@ pub fn adapt_to(budget: ByteSize) {
         mi_option_set_default(PAGE_RECLAIM_ON_FREE, NEVER);
         mi_option_set_default(PAGE_FULL_RETAIN, 0);
         libc::prctl(libc::PR_SET_THP_DISABLE, c_ulong::from(true), unused, unused, unused);
+    }
+}
+
+/// Starts a thread that returns freed pages to the kernel. Call [`adapt_to`] first.
+///
+/// mimalloc 3.3 does that only while other pages are freed, and can stop for good: if one thread
+/// frees a page while another finds none to return, the timer is cleared and never set again. The
+/// process then grows until it is killed. A forced return also lets that timer start again.
+pub fn keep_returning_pages() -> io::Result<()> {
+    let run = || {
+        // SAFETY: it takes no arguments, and may be called more than once.
+        unsafe { mi_thread_init() };
+        loop {
+            thread::sleep(RETURN_INTERVAL);
+            // SAFETY: any thread may call it at any time.
+            unsafe { mi_collect(true) };
+        }
+    };
+    thread::Builder::new().name("allocator".to_owned()).spawn(run).map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn freed_pages_return_without_the_timer_of_mimalloc() {
+        const HOUR_MS: c_long = 3_600_000;
+        // SAFETY: it takes only numbers, and this is the only test of its program.
+        unsafe { mi_option_set_default(PURGE_DELAY, HOUR_MS) };
+        let resident_pages = || -> u64 {
+            let sizes = std::fs::read_to_string("/proc/self/statm").unwrap();
+            sizes.split(' ').nth(1).unwrap().parse().unwrap()
+        };
+        keep_returning_pages().unwrap();
+        for _ in 0..2 {
+            let blocks = std::hint::black_box(vec![vec![1u8; 1 << 20]; 100]);
+            let peak = resident_pages();
+            drop(blocks);
+            let has_shrunk = |_| {
+                thread::sleep(RETURN_INTERVAL / 10);
+                resident_pages() < peak / 2
+            };
+            assert!((0..200).any(has_shrunk), "{} of {peak} pages stay", resident_pages());
+        }
     }
 }

@@ -8,6 +8,7 @@ pub(super) mod next_steps;
 
 use super::CommandError;
 use super::environment::{unknown_variable, unknown_variables};
+use anyhow::Context;
 use clap::ArgMatches;
 use flotilla_api::printable;
 use flotilla_config::{ConfigError, LogFormat, Settings, default_memory_bytes};
@@ -46,6 +47,7 @@ fn serve(settings: Settings, flags: &ArgMatches) -> Result<ExitCode, CommandErro
     if let Some(budget) = settings.memory_bytes.or_else(|| default_memory_bytes(1).ok()) {
         flotilla_allocator::adapt_to(budget);
     }
+    flotilla_allocator::keep_returning_pages().context("starting the thread of the allocator")?;
     let format = settings.log_format.unwrap_or_default();
     log_to_stderr(settings.log_level.as_deref().unwrap_or("warn"), format)?;
     for name in unknown_variables() {
