@@ -51,11 +51,11 @@ pub enum ScriptCacheCommand {
 pub enum ConnectionCommand {
     Hello {
         protocol: Option<Protocol>,
-        credentials: Option<Credentials>,
+        credentials: Option<Box<Credentials>>,
         /// An invalid name is reported only if the credentials are right.
-        name: Option<Result<String, Value>>,
+        name: Option<Box<Result<String, Value>>>,
     },
-    Auth(Credentials),
+    Auth(Box<Credentials>),
     Select(Space),
     Quit,
     Reset,
@@ -99,7 +99,11 @@ pub enum ServerCommand {
     MyId,
 }
 
+// A pipeline moves each command several times, so rare variants keep large fields in a box.
+const _: () = assert!(size_of::<Parsed>() <= 56);
+
 impl Parsed {
+    #[inline]
     pub fn operations(&self) -> &[Operation] {
         match self {
             Parsed::Keys(Plan { operations, .. })

@@ -57,10 +57,13 @@ impl<'a> Access<'a> {
     /// Looks the user up again if it may have changed.
     fn refresh(&mut self) {
         let now = (self.server.node.epoch(), self.server.sweeps.get());
-        if self.checked == Some(now) {
-            return;
+        if self.checked.replace(now) != Some(now) {
+            self.identify_again();
         }
-        self.checked = Some(now);
+    }
+
+    #[cold]
+    fn identify_again(&mut self) {
         self.caller = None;
         let token = self.token.or(self.client_key);
         self.identity = self.identify(token);

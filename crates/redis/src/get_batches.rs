@@ -102,21 +102,23 @@ impl Service {
 }
 
 impl JoinedGet {
-    /// `None`: the key needs its own get.
-    pub(crate) async fn result(&self) -> Result<Option<OperationResult>, Failure> {
+    /// Ends when the batch has its answer. `None` if it has that already.
+    pub(crate) fn pending_answer(&self) -> Option<impl Future + Unpin> {
         let answer = self.answer.get().expect("the batch was sent");
-        if answer.peek().is_none() {
-            answer.clone().await;
-        }
-        match &**answer.peek().expect("it was just awaited") {
-            Ok(results) => Ok(results.get(self.index).cloned().flatten()),
+        answer.peek().is_none().then(|| answer.clone())
+    }
+
+    /// `None`: the key needs its own get.
+    pub(crate) fn result(&self) -> Option<Result<&OperationResult, &Failure>> {
+        match &**self.answer.get().and_then(Shared::peek).expect("the batch has its answer") {
+            Ok(results) => results.get(self.index)?.as_ref().map(Ok),
             // Another request would only wait as long again.
             Err(failure)
                 if matches!(failure.reason, FailureReason::NoQuorum | FailureReason::Timeout) =>
             {
-                Err(failure.clone())
+                Some(Err(failure))
             }
-            Err(_) => Ok(None),
+            Err(_) => None,
         }
     }
 }

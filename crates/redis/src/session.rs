@@ -125,7 +125,7 @@ impl<'a> Session<'a> {
                 if let Some(credentials) = &credentials {
                     self.user.log_in(credentials)?;
                 }
-                let name = name.transpose()?;
+                let name = name.map(|name| *name).transpose()?;
                 self.user.check_login("hello")?;
                 self.protocol = protocol.unwrap_or(self.protocol);
                 if let Some(name) = name {

@@ -135,6 +135,7 @@ impl NodeHandle {
     }
 
     /// This thread's copy, brought up to date.
+    #[inline]
     pub(super) fn copy(&self) -> RefMut<'_, NodeCopy> {
         let mut copy = self.0.copy.borrow_mut();
         copy.refresh(&self.shared().node);

@@ -24,6 +24,7 @@ impl NodeHandle {
     }
 
     /// Changes whenever the control state does.
+    #[inline]
     pub fn epoch(&self) -> u64 {
         self.copy().epoch
     }

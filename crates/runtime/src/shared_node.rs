@@ -101,10 +101,16 @@ impl NodeCopy {
         }
     }
 
+    #[inline]
     pub(super) fn refresh(&mut self, node: &SharedNode) {
         if self.version != node.version.load(Ordering::Acquire) {
-            *self = node.copy();
+            self.replace(node);
         }
+    }
+
+    #[cold]
+    fn replace(&mut self, node: &SharedNode) {
+        *self = node.copy();
     }
 
     pub(super) fn user_of(

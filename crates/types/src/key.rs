@@ -246,7 +246,7 @@ fn hashed_part(key: &[u8]) -> &[u8] {
 /// The position of the hash tag, without braces, that all keys with this prefix share. `None` if
 /// they do not share one.
 pub(crate) fn hash_tag(prefix: &[u8]) -> Option<Range<usize>> {
-    let first = prefix.iter().position(|&b| b == b'{')? + 1;
+    let first = memchr::memchr(b'{', prefix)? + 1;
     let length = prefix[first..].iter().position(|&b| b == b'}').filter(|length| *length > 0)?;
     Some(first..first + length)
 }

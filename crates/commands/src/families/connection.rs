@@ -90,8 +90,8 @@ fn hello(arguments: &Arguments) -> ParseResult {
             [] => {
                 return Ok(Parsed::Connection(ConnectionCommand::Hello {
                     protocol,
-                    credentials,
-                    name: client,
+                    credentials: credentials.map(Box::new),
+                    name: client.map(Box::new),
                 }));
             }
             [option, user, token, rest @ ..] if is(option, "auth") => {
@@ -121,10 +121,10 @@ fn hello(arguments: &Arguments) -> ParseResult {
 fn auth(arguments: &Arguments) -> ParseResult {
     match arguments.words {
         [user @ .., token] if user.len() < 2 => {
-            Ok(Parsed::Connection(ConnectionCommand::Auth(Credentials {
+            Ok(Parsed::Connection(ConnectionCommand::Auth(Box::new(Credentials {
                 user: user.first().cloned(),
                 token: token.clone(),
-            })))
+            }))))
         }
         _ => Err(syntax_error()),
     }

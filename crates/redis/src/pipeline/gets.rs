@@ -87,7 +87,10 @@ impl Gets {
 }
 
 fn get_of<'a>(member: &'a &mut Member) -> (ShardId, &'a Key) {
-    member.as_get().expect("this lane has only gets")
+    match (member.shard, member.last.parsed.operations()) {
+        (Some(shard), [Operation::Get(key)]) => (shard, key),
+        _ => unreachable!("this lane has only gets"),
+    }
 }
 
 impl Round<'_> {
@@ -103,14 +106,15 @@ impl Round<'_> {
         self.service.send_batches().await;
         let mut left_out = BTreeSet::new();
         for (get, member) in joined.iter().zip(members) {
-            let Either::Left((result, _)) =
-                select(pin!(get.result()), pin!(session.presence.closed())).await
-            else {
+            if let Some(answer) = get.pending_answer()
+                && let Either::Right(_) = select(answer, pin!(session.presence.closed())).await
+            {
                 return false;
-            };
-            match result.transpose() {
-                // A later get of a key must not return an older value.
-                Some(result) if !left_out.contains(get_of(member).1) => self.answer(member, result),
+            }
+            // A later get of a key must not return an older value.
+            let is_behind = !left_out.is_empty() && left_out.contains(get_of(member).1);
+            match get.result() {
+                Some(result) if !is_behind => self.answer(member, result),
                 _ => drop(left_out.insert(get_of(member).1.clone())),
             }
         }
@@ -140,18 +144,18 @@ impl Round<'_> {
                 self.answered += 1;
                 return;
             }
-            self.answer(member, results[at].clone());
+            self.answer(member, results[at].as_ref());
         }
     }
 
-    fn answer(&mut self, member: &mut Member, result: Result<OperationResult, Failure>) {
+    fn answer(&mut self, member: &mut Member, result: Result<&OperationResult, &Failure>) {
         let Parsed::Keys(plan) = &member.last.parsed else { unreachable!("a get has a plan") };
         if self.space == 0 {
             return;
         }
         member.set_reply(match result {
-            Ok(result) => self.service.reply(plan.shape.clone(), &[result]),
-            Err(failure) => self.service.failure_reply(failure),
+            Ok(result) => self.service.reply(plan.shape.clone(), std::slice::from_ref(result)),
+            Err(failure) => self.service.failure_reply(failure.clone()),
         });
         self.space = self.space.saturating_sub(member.reply_bytes());
         self.bytes += member.reply_bytes();

@@ -9,7 +9,7 @@ use flotilla_commands::{
     ConnectionCommand, Flags, Invocation, Parsed, TrackingCommand, reply_bytes,
 };
 use flotilla_protocol::keyspace::SlotMap;
-use flotilla_types::{Feature, Key, Operation, ShardId, Slot, Transaction};
+use flotilla_types::{Feature, Operation, ShardId, Slot, Transaction};
 
 /// A larger `MULTI`, or command on strings, runs alone.
 const BYTES_MAX: usize = 2 << 20;
@@ -22,6 +22,8 @@ pub(super) struct Member {
     /// `None` unless it is certain to use exactly one.
     pub(super) shard: Option<ShardId>,
     pub(super) writes: bool,
+    /// Whether it only returns one whole value.
+    pub(super) is_get: bool,
     /// Whether it follows a command without keys, such as `PING`.
     pub(super) follows_reply: bool,
     /// The reply and its size, held until the earlier commands have theirs.
@@ -36,8 +38,21 @@ impl Member {
     ) -> Member {
         let Invocation { command, words } = invocation;
         let last = Queued { command, words, parsed };
-        let mut member =
-            Member { last, queued, shard: None, writes: false, follows_reply: false, reply: None };
+        let mut member = Member {
+            last,
+            queued,
+            shard: None,
+            writes: false,
+            is_get: false,
+            follows_reply: false,
+            reply: None,
+        };
+        if let [operation] = member.last.parsed.operations() {
+            member.shard = Some(slots.shard_of(operation.key()));
+            member.writes = operation.mutation().is_some();
+            member.is_get = operation.is_get() && !command.has(Flags::READS_PART);
+            return member;
+        }
         let writes = member.commands().any(Queued::writes);
         member.writes = writes;
         member.shard = member.only_shard(slots);
@@ -62,9 +77,6 @@ impl Member {
     }
 
     fn only_shard(&self, slots: &SlotMap) -> Option<ShardId> {
-        if let [operation] = self.last.parsed.operations() {
-            return Some(slots.shard_of(operation.key()));
-        }
         let uses_other_keys =
             Flags::RUNS_SCRIPT | Flags::FUNCTIONS | Flags::PUBSUB | Flags::KEY_PATTERNS;
         if self.commands().any(|queued| queued.command.has(uses_other_keys)) {
@@ -92,16 +104,6 @@ impl Member {
         match self.last.parsed {
             Parsed::Keys(_) => self.shard.is_some() && !self.last.command.has(Flags::READS_PART),
             _ => self.queued.is_none(),
-        }
-    }
-
-    /// The shard and the key, if it only returns one whole value.
-    pub(super) fn as_get(&self) -> Option<(ShardId, &Key)> {
-        match self.last.parsed.operations() {
-            [Operation::Get(key)] if !self.last.command.has(Flags::READS_PART) => {
-                Some((self.shard?, key))
-            }
-            _ => None,
         }
     }
 

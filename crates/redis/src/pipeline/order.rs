@@ -98,14 +98,14 @@ pub(super) fn lanes(members: &[&mut Member], keeps_order: bool, node: &dyn Node)
     // A member with several keys of one shard could link further ones to those of several shards.
     let links_keys = |member: &Member| member.shard.is_none() || member.keys().nth(1).is_some();
     let linked = keys_of(members.iter().any(|member| member.shard.is_none()), &links_keys);
-    let has_gets = members.iter().any(|member| member.as_get().is_some());
-    let mut of_others = keys_of(has_gets, &|member| member.as_get().is_none());
+    let has_gets = members.iter().any(|member| member.is_get);
+    let mut of_others = keys_of(has_gets, &|member| !member.is_get);
     planted_bug!(node, ReadOvertakesWrite, of_others.clear());
     let lane_of = |member: &&mut Member| {
         let uses =
             |keys: &BTreeSet<_>| !keys.is_empty() && member.keys().any(|key| keys.contains(key));
         match member.shard {
-            Some(_) if member.as_get().is_some() && !uses(&of_others) => Lane::Gets,
+            Some(_) if member.is_get && !uses(&of_others) => Lane::Gets,
             Some(shard) if !uses(&linked) => Lane::Shard(shard),
             _ => Lane::AnyShards,
         }

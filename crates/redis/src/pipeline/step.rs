@@ -33,8 +33,10 @@ impl Step<'_> {
         taken.extend(members.iter_mut().filter(|member| member.is_open()).take(count));
         if taken.len() == 1 {
             Box::pin(self.run_batch(&mut taken, None)).await;
+        } else if taken.iter().all(|member| member.is_get) && !self.keeps_order {
+            self.run_gets(&mut taken, gets).await;
         } else {
-            self.run_lanes(&mut taken, gets).await;
+            Box::pin(self.run_lanes(&mut taken, gets)).await;
         }
         let mut progress =
             Progress { taken: taken.len(), answered: 0, reply_bytes: 0, has_errors: false };
@@ -75,11 +77,15 @@ impl Step<'_> {
             if is_only { None } else { self.set_aside(members) }
         }));
         let gets = async {
-            let open = of_gets.iter_mut().map(|member| &mut **member).collect();
-            gets.run(open, self.space.min(service.reply_share()), self.session).await;
+            self.run_gets(&mut of_gets, gets).await;
             if is_only { None } else { self.set_aside(&mut of_gets) }
         };
         join(batches, gets).await;
+    }
+
+    async fn run_gets(&self, members: &mut [&mut Member], gets: &mut Gets) {
+        let open = members.iter_mut().map(|member| &mut **member).collect();
+        gets.run(open, self.space.min(self.session.service.reply_share()), self.session).await;
     }
 
     /// Counts large replies as unread while other lanes run. Those may wait for the pool that has

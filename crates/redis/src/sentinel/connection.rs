@@ -323,7 +323,7 @@ impl<'a> SentinelConnection<'a> {
                     self.log_in(credentials);
                 }
                 if let Some(name) = name {
-                    self.name = name?;
+                    self.name = (*name)?;
                 }
                 self.protocol = protocol.unwrap_or(self.protocol);
                 return Ok(hello(self.protocol, id));
