@@ -63,6 +63,8 @@ struct Layers {
     written_bytes: usize,
     /// About how many deleted rows the engine does not have yet.
     tombstones: usize,
+    /// The part of `tombstones` that the running checkpoint writes.
+    written_tombstones: usize,
     /// Deleted rows that slow scans have read since the last checkpoint began.
     scanned_tombstones: Arc<AtomicUsize>,
 }
@@ -159,6 +161,7 @@ impl<S: StateStore> RecentStore<S> {
         let mut layers = self.change();
         let recent = layers.recent.take();
         layers.written_bytes = recent.memory_bytes();
+        layers.written_tombstones = layers.tombstones;
         layers.scanned_tombstones = Arc::default();
         let sorted = recent.sorted.clone();
         let old = std::mem::replace(&mut layers.written, recent);
@@ -166,7 +169,6 @@ impl<S: StateStore> RecentStore<S> {
     }
 
     fn finish_checkpoint(&self, rows: &SortedRows) -> Result<(), StoreError> {
-        let tombstones = self.read().tombstones;
         let written = if rows.bytes == 0 {
             Ok(())
         } else {
@@ -178,7 +180,7 @@ impl<S: StateStore> RecentStore<S> {
             Ok(()) => {
                 let mut layers = self.change();
                 layers.written.sorted = SortedRows::default();
-                layers.tombstones -= tombstones;
+                layers.tombstones -= layers.written_tombstones;
             }
             Err(StoreError::DiskFull(_)) => {
                 self.change().take_back();

@@ -14,6 +14,7 @@ use lsm_tree::InternalValue;
 use lsm_tree::table::data_block::DataBlockParsedItem;
 use lsm_tree::table::util::SliceIndexes;
 use lsm_tree::table::{Block, BlockHandle, DataBlock, IndexBlock};
+use std::iter::Peekable;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
@@ -42,7 +43,7 @@ pub(super) enum Need {
 }
 
 #[derive(PartialEq, Eq)]
-pub(super) enum Fate {
+enum Fate {
     Needed,
     /// With the size of the row that replaces it.
     Garbage(u64),
@@ -64,11 +65,7 @@ pub(super) fn remaining_bytes(table: &Arc<Table>) -> u64 {
 }
 
 /// A row is garbage if a newer run has its key, and a tombstone also if no older one does.
-pub(super) fn fate_of(
-    row: &InternalValue,
-    run: usize,
-    tables: &Tables,
-) -> Result<Fate, StoreError> {
+fn fate_of(row: &InternalValue, run: usize, tables: &Tables) -> Result<Fate, StoreError> {
     let key = &row.key.user_key;
     Ok(match find_in(&tables.runs[run + 1..], key)? {
         Some(newer) => Fate::Garbage(if newer.is_tombstone() { 0 } else { bytes_of(&newer) }),
@@ -77,6 +74,34 @@ pub(super) fn fate_of(
         }
         None => Fate::Needed,
     })
+}
+
+/// Finds the garbage among rising rows of one run, by reading the newer rows beside them. With a
+/// search for each key, a backlog of checkpoints would slow the very work that they wait for.
+pub(super) struct Sieve<'a, I: Iterator> {
+    pub(super) tables: &'a Tables,
+    pub(super) run: usize,
+    pub(super) newer: Peekable<I>,
+    /// The newer rows may be far more than those of the run. Beyond these bytes, keys are searched.
+    pub(super) bytes_left: u64,
+}
+
+impl<I: Iterator<Item = Result<InternalValue, StoreError>>> Sieve<'_, I> {
+    pub(super) fn is_needed(&mut self, row: &InternalValue) -> Result<bool, StoreError> {
+        let key = &row.key.user_key;
+        let is_later = |newer: &I::Item| newer.as_ref().is_ok_and(|one| one.key.user_key > *key);
+        while self.bytes_left > 0 {
+            let Some(newer) = self.newer.next_if(|newer| !is_later(newer)).transpose()? else {
+                let older = &self.tables.runs[..self.run];
+                return Ok(!row.is_tombstone() || find_in(older, key)?.is_some());
+            };
+            if newer.key.user_key == *key {
+                return Ok(false);
+            }
+            self.bytes_left = self.bytes_left.saturating_sub(bytes_of(&newer));
+        }
+        Ok(fate_of(row, self.run, self.tables)? == Fate::Needed)
+    }
 }
 
 /// The table with the largest share of garbage, among those that are worth it and allowed.

@@ -133,7 +133,10 @@ impl Engine {
         if state.shortage.is_some_and(|then| {
             then.written_rows == rows && space.free < then.free_bytes + table_bytes / 4
         }) {
-            return Err(disk_full());
+            // Samples need no space, and may show enough garbage to release the reserve.
+            let sampled = self.renew_estimates(SAMPLED_TABLES_MAX, &mut state, Need::Urgent, rows);
+            self.count_backlog();
+            return Err(if let Err(Stop::Failed(error)) = sampled { error } else { disk_full() });
         }
         merges.is_working.store(true, Relaxed);
         self.count_backlog();
@@ -168,16 +171,16 @@ impl Engine {
     fn run_step(&self, state: &mut State, rows: u64, space: Space) -> Result<bool, Stop> {
         let is_idle = state.rested_at == Some(rows);
         let need = if state.shortage.is_some() { Need::Urgent } else { self.need(space, is_idle) };
-        // Each run slows the search for garbage, so they may pile up only once puts are refused.
-        let runs_max = if space.accepts_puts() { pacing::RUNS_URGENT } else { pacing::RUNS_SLOW };
+        // With little room, a merge takes few checkpoints, and rewrites a whole level for them. So
+        // they pile up while garbage makes room, although each one slows the search for it.
+        let runs_max = if space.accepts_puts() { 2 * pacing::RUNS_SLOW } else { pacing::RUNS_SLOW };
         let has_many_runs = self.tables().checkpoints() >= runs_max;
         let is_garbage_first = need == Need::Urgent && (!has_many_runs || state.shortage.is_some());
         if is_garbage_first && self.free_garbage(state, need, rows)? {
             return Ok(true);
         }
         // A merge takes the space for puts only if it cannot wait, or they are refused anyway.
-        let spares_puts =
-            self.tables().checkpoints() < 2 * pacing::RUNS_SLOW && space.accepts_puts();
+        let spares_puts = !has_many_runs && space.accepts_puts();
         let kept_free = if spares_puts { space.needed_for_puts() } else { space.floor() };
         let conditions = self.conditions(space.free.saturating_sub(kept_free), is_idle, state);
         let chosen = choice::choose(&self.tables().runs, conditions);

@@ -3,11 +3,11 @@
 use super::choice::{
     Extent, LEVELS, Merge, SMALL_PART, SPANNED_TABLES_MAX, file_bytes, overlapping,
 };
-use super::garbage::{Fate, fate_of};
+use super::garbage::Sieve;
 use crate::store::StoreError;
 use crate::store::engine::output::{Output, PART_BYTES, bytes_of};
 use crate::store::engine::table::{Run, Table};
-use crate::store::engine::tables::Change;
+use crate::store::engine::tables::{Change, Tables};
 use crate::store::engine::{Engine, store_error};
 use crate::store::layout::{GENERATION_PREFIX_BYTES, TABLE_DATA};
 use lsm_tree::merge::Merger;
@@ -137,13 +137,23 @@ pub(super) fn merge(engine: &Engine, merge: Merge<Arc<Table>>, kept_free: u64) -
 pub(super) fn clean(engine: &Engine, run: usize, old: Run) -> Result<(), Stop> {
     let tables = engine.tables();
     let mut rewrite = Rewrite::new(engine, run, PART_BYTES);
+    let (first, end) = (old[0].first_key(), [old[old.len() - 1].last_key(), &[0]].concat());
+    let newer = tables.runs[run + 1..].iter().map(|run| overlapping(run, first, &end).to_vec());
+    let newer = Tables::new(newer.collect());
+    let mut sieve = Sieve {
+        tables: &tables,
+        run,
+        newer: newer.rows(first, &end).peekable(),
+        bytes_left: old.iter().map(Extent::row_bytes).sum(),
+    };
     for row in old.iter().flat_map(|table| table.all_rows()) {
         if let Some(row) = rewrite.read(row)?
-            && fate_of(&row, run, &tables)? == Fate::Needed
+            && sieve.is_needed(&row)?
         {
             rewrite.write(row)?;
         }
     }
+    drop(sieve);
     // Their tombstones may hide nothing any more.
     for newer in &tables.runs[run + 1..] {
         let above =

@@ -103,6 +103,22 @@ fn space_of_few_long_values_returns_when_they_are_deleted_or_shrink() {
 }
 
 #[test]
+fn table_loses_exactly_its_garbage_below_few_or_many_other_rows() {
+    for step in [1, 32] {
+        let mut subject = Subject::new();
+        subject.write((0..1_000).step_by(16).map(|at| (key_of(0, at), Some(VALUE_BYTES))));
+        let store = &subject.store;
+        let put = |at| RowWrite { key: key_of(0, at), value: Some(vec![8; VALUE_BYTES].into()) };
+        let newer = (0..1_000).step_by(step).filter(|at| at % 32 != 16);
+        store.write_sorted(&mut newer.clone().map(put)).expect("there is space");
+        (0..3).for_each(|_| compact_all(store));
+        let (tables, count) = (store.0.tables(), newer.count() + 31);
+        assert_eq!(tables.rows(&[0], &[0xFF]).count(), count);
+        assert_eq!(tables.iter().map(|table| table.metadata.item_count).sum::<u64>(), count as u64);
+    }
+}
+
+#[test]
 fn deletes_free_a_disk_with_space_for_three_tables_which_then_takes_overwrites() {
     let (mut subject, count) = (Subject::new(), 60 * ROWS_PER_TABLE);
     subject.write((0..count).map(|at| (scattered(at), Some(VALUE_BYTES))));
@@ -111,6 +127,24 @@ fn deletes_free_a_disk_with_space_for_three_tables_which_then_takes_overwrites()
     subject.write((0..count / 4).map(|at| (scattered(at), None)));
     assert!(engine.space().free > 14 * TABLE_BYTES);
     subject.write((count / 4..count).map(|at| (scattered(at), Some(VALUE_BYTES))));
+}
+
+#[test]
+fn garbage_makes_room_before_many_checkpoints_are_merged_one_by_one() {
+    let (mut subject, count) = (Subject::new(), 60 * ROWS_PER_TABLE);
+    subject.write((0..count).map(|at| (scattered(at), Some(VALUE_BYTES))));
+    let store = &subject.store;
+    let put = |at| RowWrite { key: scattered(at), value: Some(vec![8; VALUE_BYTES].into()) };
+    for first in (0..count / 3).step_by(ROWS_PER_TABLE as usize) {
+        store.write((first..first + ROWS_PER_TABLE).map(put).collect()).expect("there is space");
+    }
+    store.0.faults.capacity.store((used_bytes(&store.0) + 4 * TABLE_BYTES) / 6 * 7, Relaxed);
+    assert!(store.0.space().accepts_puts());
+    let (read_before, bytes_before) = (store.merge_status().read_bytes, store.disk_bytes());
+    (0..10).for_each(|_| assert!(store.compact().expect("there is space")));
+    let read = store.merge_status().read_bytes - read_before;
+    let freed = bytes_before.saturating_sub(store.disk_bytes());
+    assert!(read < 3 * freed, "{read} bytes were read to free {freed}");
 }
 
 #[test]
@@ -218,6 +252,30 @@ fn reserve_of_a_full_disk_waits_for_deletes() {
     }
     let (_directory, store) = store_on_full_disk(8);
     assert!(!has_reserve_after_merges(&store), "a quarter of the rows was deleted before");
+}
+
+#[test]
+fn deletes_during_a_checkpoint_get_the_reserve_for_the_next_one() {
+    let (_directory, store) = store_on_full_disk(1);
+    let checkpoint = store.begin_persist().expect("it has no rows");
+    let deletes = (2_000..3_000).map(|at| RowWrite { key: key_of(0, at), value: None });
+    store.write(deletes.collect()).expect("there is memory");
+    checkpoint().expect("it has no rows");
+    assert!(matches!(store.persist(), Err(StoreError::DiskFull(_))));
+    assert!(!has_reserve_after_merges(&store));
+}
+
+#[test]
+fn garbage_that_is_spread_over_many_tables_gets_the_reserve() {
+    let ((_directory, store), count) = (open(with_tables(TABLE_BYTES)), 400 * ROWS_PER_TABLE);
+    let put = |at| RowWrite { key: key_of(0, at), value: Some(vec![7; VALUE_BYTES].into()) };
+    store.write_sorted(&mut (0..count).map(put)).expect("there is space");
+    compact_all(&store);
+    let deletes = (0..count).step_by(8).map(|at| RowWrite { key: key_of(0, at), value: None });
+    store.write(deletes.collect()).expect("there is space");
+    store.0.faults.capacity.store(used_bytes(&store.0), Relaxed);
+    assert!(lock(&store.0.reserve).bytes > 0);
+    assert!(!has_reserve_after_merges(&RecentStore::new(store)));
 }
 
 #[test]
