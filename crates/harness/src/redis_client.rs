@@ -64,11 +64,7 @@ impl RedisClient {
 
     /// Sends encoded commands together. Returns the first error, or the last reply.
     pub async fn pipeline(&mut self, commands: &[Vec<u8>]) -> anyhow::Result<Value> {
-        let mut connection = match self.connection.take() {
-            Some(connection) => connection,
-            None => tokio::time::timeout(REPLY_TIME_MAX, self.connect()).await??,
-        };
-        connection.send(&commands.concat()).await?;
+        let mut connection = self.send(commands).await?;
         let mut last = Value::Null;
         for _ in commands {
             let reply = tokio::time::timeout(REPLY_TIME_MAX, connection.read_redis_reply()).await;
@@ -79,6 +75,28 @@ impl RedisClient {
         }
         self.connection = Some(connection);
         Ok(last)
+    }
+
+    /// Sends encoded commands together. Returns the bytes of all replies, also those of errors.
+    pub async fn raw_replies(&mut self, commands: &[Vec<u8>]) -> anyhow::Result<Vec<Vec<u8>>> {
+        let mut connection = self.send(commands).await?;
+        let mut replies = Vec::new();
+        for _ in commands {
+            let reply = tokio::time::timeout(REPLY_TIME_MAX, connection.read_redis_reply()).await;
+            replies.push(reply.context("no reply")??.to_vec());
+        }
+        self.connection = Some(connection);
+        Ok(replies)
+    }
+
+    /// The caller puts the connection back once it has read all replies.
+    async fn send(&mut self, commands: &[Vec<u8>]) -> anyhow::Result<Connection<Box<dyn Stream>>> {
+        let mut connection = match self.connection.take() {
+            Some(connection) => connection,
+            None => tokio::time::timeout(REPLY_TIME_MAX, self.connect()).await??,
+        };
+        connection.send(&commands.concat()).await?;
+        Ok(connection)
     }
 }
 

@@ -22,6 +22,8 @@ pub const RECEIPTS: &str = "receipts:";
 const RECEIPT_TTL_MS: u64 = 3_000;
 /// Without a limit, all clients would end up at the nodes that never fail.
 const SESSION_TRANSFERS_MAX: usize = 200;
+/// A quarter of the transfers stays among so few accounts that their keys overlap.
+const BUSY_ACCOUNTS: usize = 6;
 const ERROR_PAUSE: Duration = Duration::from_millis(100);
 
 pub struct Transfers {
@@ -97,9 +99,10 @@ impl Shared {
         let session = self.ledger.borrow().sessions.len();
         self.ledger.borrow_mut().sessions.push(Session { node, transfers: Vec::new() });
         for number in (1..=SESSION_TRANSFERS_MAX).take_while(|_| !self.stop.get()) {
+            let accounts = if rng.chance(1, 4) { BUSY_ACCOUNTS } else { ACCOUNTS };
             let mut transfer = Transfer {
-                from: rng.below(ACCOUNTS as u64) as usize,
-                to: rng.below(ACCOUNTS as u64) as usize,
+                from: rng.below(accounts as u64) as usize,
+                to: rng.below(accounts as u64) as usize,
                 amount: rng.between(1, 1_000_000) as i64,
                 has_receipt: number.is_multiple_of(4),
                 sent_ms: now_ms(),

@@ -55,8 +55,17 @@ impl Reference {
 
     /// Sends a pipeline on keys without a numeric hash tag, and checks its replies.
     pub(crate) async fn check_next(&mut self, address: SocketAddr) -> anyhow::Result<()> {
-        let commands = self.pipelines.choose_joinable(4 << self.rng.below(5));
+        let commands = self.choose_short();
         self.check(&mut Connection::open(address).await?, &commands, 0).await
+    }
+
+    /// Call this when all keys are deleted: no deadline then shows how late its command has run.
+    pub(crate) fn forget_delays(&mut self) {
+        self.judge.tolerance_ms = 0;
+    }
+
+    pub(crate) fn choose_short(&mut self) -> Vec<Words> {
+        self.pipelines.choose_joinable(4 << self.rng.below(5))
     }
 
     async fn check(
@@ -76,6 +85,16 @@ impl Reference {
         }
         joined.send(rest).await?;
         let replies = read_replies(joined, commands).await?;
+        self.check_replies(commands, &replies, began).await
+    }
+
+    /// Runs the commands one by one. Another cluster has got them at `began`, and has replied so.
+    pub(crate) async fn check_replies(
+        &mut self,
+        commands: &[Words],
+        replies: &[Vec<u8>],
+        began: Instant,
+    ) -> anyhow::Result<()> {
         for (at, reply) in replies.iter().enumerate() {
             let alone = exchange(&mut self.connection, &commands[at..=at]).await?;
             let tolerance_ms = 500 + 2 * began.elapsed().as_millis() as u64;

@@ -34,6 +34,10 @@ pub(super) async fn run(
     report.figure("shards before and after", [shards_before, view.shards.len()]);
 
     log("a fourth node joins");
+    // Otherwise the join causes these splits, and their writes would count as those of its copies.
+    if view.shards.len() < 8 {
+        cluster.run(&["cluster", "split", "--total", "8"]).await?;
+    }
     cluster.add(fourth)?;
     cluster.operator().wait_balanced(4, WAIT_MAX).await?;
     let written = written_bytes(&cluster)? as f64 / table_bytes(&cluster, 3).await? as f64;

@@ -16,16 +16,18 @@ pub(super) enum Fault {
     PacketLoss,
     /// A new node joins, and an old one is removed.
     Replace,
+    /// The same, but the old node has died with its disk before.
+    Lose,
 }
 
 impl Fault {
-    pub(super) const ALL: [Fault; 9] =
-        [Kill, SlowSyncs, Freeze, Flapping, OneWay, Distance, CutOff, PacketLoss, Replace];
+    pub(super) const ALL: [Fault; 10] =
+        [Kill, SlowSyncs, Freeze, Flapping, OneWay, Distance, CutOff, PacketLoss, Replace, Lose];
 
     /// With the default pause, a sickness lasts well beyond its verdict.
     pub(super) fn duration(self, pause: Duration) -> Duration {
         match self {
-            Kill | Freeze | CutOff | Replace => pause,
+            Kill | Freeze | CutOff | Replace | Lose => pause,
             OneWay => 2 * pause,
             SlowSyncs | Flapping | Distance | PacketLoss => 5 * pause,
         }

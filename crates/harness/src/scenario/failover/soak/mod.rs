@@ -3,8 +3,11 @@
 //! The nodes are in three zones, 1 ms apart. One at a time fails, falls sick, joins or leaves, so
 //! each shard always has a majority. In the end the site is lost, and the standby is promoted.
 
+mod clients;
 mod faults;
+mod impatient;
 mod outages;
+mod pipelines;
 mod site;
 mod tenant;
 mod trends;
@@ -21,20 +24,28 @@ use crate::workload::app::App;
 use crate::workload::ballast;
 use crate::workload::transfers::{RECEIPTS, Transfers};
 use anyhow::{Context, ensure};
+use clients::Clients;
 use faults::Fault;
 use flotilla_local_cluster::cluster::{Cluster, redis_specs};
 use flotilla_local_cluster::follower::{Follower, now_ms};
 use flotilla_local_cluster::operator::POLL_INTERVAL;
 use flotilla_local_cluster::polling::poll;
-use outages::FailedCommand;
+use futures_util::future::try_join_all;
+use impatient::Impatient;
+use outages::{FailedCommand, RECOVERY_MS};
+use pipelines::Pipelines;
 use site::Site;
 use std::fs;
 use std::time::Instant;
 use tenant::Tenant;
 use trends::Trends;
 
-/// Not a divisor of the number of faults, so that each kind of fault meets a backlog.
-const BACKLOG_EVERY: usize = 4;
+/// These share no divisor with the number of faults. So each kind of fault meets a backlog, and is
+/// followed by a calm time.
+const BACKLOG_EVERY: usize = 3;
+const CALM_EVERY: usize = 9;
+const CALM_PAUSES: u32 = 10;
+const IMPATIENT_CLIENTS: usize = 5;
 
 struct Soak<'a> {
     context: &'a RunContext,
@@ -51,14 +62,25 @@ struct Soak<'a> {
 pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()> {
     let mut soak = Soak::start(context, report).await?;
     let tenant = Tenant::create(&soak.site, &context.options).await?;
+    let mut pipelines = Pipelines::start(&soak.site, context).await?;
+    let mut impatient: [Impatient; IMPATIENT_CLIENTS] = Default::default();
+    let (clients, credentials) = (Clients::default(), soak.site.credentials.clone());
+    clients.addresses.replace(soak.site.cluster.redis_addresses());
+    let writes = impatient.iter_mut().zip(0..).map(|(one, id)| one.run(id, &clients, &credentials));
     let mut trends = Trends::new(&soak);
     tokio::select! {
-        result = soak.inject(&tenant) => report.case("faults", result),
-        Err(error) = tenant.run() => return Err(error),
+        result = soak.inject(&clients) => report.case("faults", result),
+        Err(error) = tenant.run(&clients) => return Err(error),
+        Err(error) = pipelines.run(&clients) => return Err(error),
+        Err(error) = try_join_all(writes) => return Err(error),
         Err(error) = trends.record() => return Err(error),
     }
+    report.case("generated pipelines", pipelines.finish());
+    report.case("impatient clients", impatient::check(&impatient, &soak.site.outages));
+    let timeouts = impatient::timeouts_without_fault(&impatient, &soak.site.outages);
+    report.bar(timeouts == 0, format!("{timeouts} writes were given up without a fault"));
     // The figures of a long run matter most if it fails.
-    if let Err(error) = soak.finish(trends, tenant.errors.take(), report).await {
+    if let Err(error) = soak.finish(trends, clients.errors.take(), report).await {
         report.faults.push(format!("{error:#}"));
     }
     Ok(())
@@ -95,7 +117,7 @@ impl<'a> Soak<'a> {
     }
 
     /// Even a short run has each kind of fault.
-    async fn inject(&mut self, tenant: &Tenant) -> anyhow::Result<String> {
+    async fn inject(&mut self, clients: &Clients) -> anyhow::Result<String> {
         let options = &self.context.options;
         let hold = self.context.directory.join(HOLD_FILE);
         let began = Instant::now();
@@ -110,7 +132,7 @@ impl<'a> Soak<'a> {
                 fs::remove_file(&hold)?;
             }
             let set_addresses = |addresses: Vec<_>| {
-                tenant.addresses.replace(addresses.clone());
+                clients.addresses.replace(addresses.clone());
                 self.transfers.set_addresses(addresses);
             };
             self.site.inject(Fault::ALL[self.faults % Fault::ALL.len()], set_addresses).await?;
@@ -119,7 +141,13 @@ impl<'a> Soak<'a> {
             wait_for_jobs(&mut self.queues, options).await?;
             self.backup.check_running()?;
             self.loader.catch_up(options.settle_time_max).await?;
-            self.log_progress(tenant, began_ms);
+            self.log_progress(clients, began_ms);
+            let calm_time = CALM_PAUSES * options.pause;
+            // A shorter one would end before its latency counts.
+            if self.faults.is_multiple_of(CALM_EVERY) && calm_time.as_millis() > RECOVERY_MS.into()
+            {
+                tokio::time::sleep(calm_time).await;
+            }
         }
         Ok(format!(
             "{} in {:.0?}, in turn {:?}; {} hit the node of the job queues",
@@ -131,10 +159,10 @@ impl<'a> Soak<'a> {
     }
 
     /// Shows early that a long run will fail.
-    fn log_progress(&self, tenant: &Tenant, since_ms: u64) {
+    fn log_progress(&self, clients: &Clients, since_ms: u64) {
         let ledger = self.transfers.ledger();
         log(format!("recovered, with {} transfers so far", ledger.acknowledged()));
-        for failed in failed_transfers(&ledger).chain(tenant.errors.borrow().clone()) {
+        for failed in failed_transfers(&ledger).chain(clients.errors.borrow().clone()) {
             if failed.time_ms.end >= since_ms && !self.site.outages.excuse(&failed) {
                 log(format!("its node was healthy: {failed:?}"));
             }

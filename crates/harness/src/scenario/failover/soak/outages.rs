@@ -1,6 +1,7 @@
 //! When each node was not healthy. Only then may its clients get errors, or at the beginning of a
 //! loss of packets.
 
+use super::faults::Fault;
 use crate::report::Report;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -8,13 +9,15 @@ use std::ops::Range;
 
 /// Until its verdict, a node that loses packets may still lead shards.
 pub(super) const VERDICT_MS_MAX: u64 = 30_000;
+/// This long after the end of a fault, the cluster must have its usual speed.
+pub(super) const RECOVERY_MS: u64 = 30_000;
 
 /// All times are Unix times in ms.
 #[derive(Default)]
 pub(super) struct Outages {
     /// By Redis address.
     of_nodes: BTreeMap<SocketAddr, Vec<Range<u64>>>,
-    packet_losses: Vec<Range<u64>>,
+    faults: Vec<(Fault, Range<u64>)>,
 }
 
 #[derive(Clone, Debug)]
@@ -24,8 +27,8 @@ pub(super) struct FailedCommand {
     pub(super) error: String,
 }
 
-fn overlaps(periods: &[Range<u64>], command: &Range<u64>) -> bool {
-    periods.iter().any(|period| period.start <= command.end && command.start < period.end)
+fn overlaps(period: &Range<u64>, command: &Range<u64>) -> bool {
+    period.start <= command.end && command.start < period.end
 }
 
 impl Outages {
@@ -33,8 +36,15 @@ impl Outages {
         self.of_nodes.entry(node).or_default().push(time_ms..u64::MAX);
     }
 
-    pub(super) fn begin_packet_loss(&mut self, time_ms: u64) {
-        self.packet_losses.push(time_ms..time_ms + VERDICT_MS_MAX);
+    pub(super) fn note_fault(&mut self, fault: Fault, time_ms: Range<u64>) {
+        self.faults.push((fault, time_ms));
+    }
+
+    /// The faults during a command, or so shortly before it.
+    pub(super) fn faults_near(&self, time_ms: &Range<u64>, before_ms: u64) -> Vec<Fault> {
+        let time_ms = time_ms.start.saturating_sub(before_ms)..time_ms.end;
+        let near = self.faults.iter().filter(|(_, period)| overlaps(period, &time_ms));
+        near.map(|(fault, _)| *fault).collect()
     }
 
     pub(super) fn end(&mut self, node: SocketAddr, time_ms: u64) {
@@ -44,11 +54,14 @@ impl Outages {
     }
 
     pub(super) fn affect(&self, node: SocketAddr, time_ms: &Range<u64>) -> bool {
-        self.of_nodes.get(&node).is_some_and(|outages| overlaps(outages, time_ms))
+        self.of_nodes.get(&node).into_iter().flatten().any(|outage| overlaps(outage, time_ms))
     }
 
     pub(super) fn excuse(&self, failed: &FailedCommand) -> bool {
-        self.affect(failed.node, &failed.time_ms) || overlaps(&self.packet_losses, &failed.time_ms)
+        let lacks_verdict = |(fault, Range { start, .. }): &(Fault, Range<u64>)| {
+            fault.loses_packets() && overlaps(&(*start..start + VERDICT_MS_MAX), &failed.time_ms)
+        };
+        self.affect(failed.node, &failed.time_ms) || self.faults.iter().any(lacks_verdict)
     }
 
     pub(super) fn report_errors(&self, all: &[FailedCommand], report: &mut Report) {

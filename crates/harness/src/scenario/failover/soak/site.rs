@@ -127,22 +127,22 @@ impl<'a> Site<'a> {
         let node = self.choose_victim(fault).await?;
         let address = self.cluster.redis_addresses()[node];
         let machine = self.machine_of(node);
-        log(format!("{fault:?} {} at {} ms", self.cluster.name(node), now_ms()));
+        let began_ms = now_ms();
+        log(format!("{fault:?} {} at {began_ms} ms", self.cluster.name(node)));
         if let Fault::Replace = fault {
-            self.add_node().await?;
+            self.add_node(None).await?;
             set_addresses(self.cluster.redis_addresses());
         }
         if self.named_host().await? == address.ip().to_string() {
             self.faults_of_named_node += 1;
         }
-        if fault.loses_packets() {
-            self.outages.begin_packet_loss(now_ms());
-        }
         if fault != Fault::OneWay {
             self.outages.begin(address, now_ms());
         }
         let verdict_by_ms = now_ms() + VERDICT_MS_MAX;
-        self.inflict(fault, node).await?;
+        let inflicted = self.inflict(fault, node).await;
+        self.outages.note_fault(fault, began_ms..now_ms());
+        inflicted?;
         set_addresses(self.cluster.redis_addresses());
         self.cluster.launch_missing().await?;
         self.processes.replace(self.cluster.process_ids());
@@ -157,7 +157,7 @@ impl<'a> Site<'a> {
     async fn choose_victim(&mut self, fault: Fault) -> anyhow::Result<usize> {
         let spared = match fault {
             // The first node never restarts, so a leak shows in its memory.
-            Fault::Kill | Fault::Replace => vec![0],
+            Fault::Kill | Fault::Replace | Fault::Lose => vec![0],
             // They lead no shard, so chance would give some parts of the run milder faults.
             _ if fault.is_sickness() => self.nodes_with_verdicts().await?,
             _ => Vec::new(),
@@ -220,6 +220,15 @@ impl<'a> Site<'a> {
                 self.remove_node(node).await?;
                 self.vacant = machine;
             }
+            Fault::Lose => {
+                let lost = self.cluster.spec(node).clone();
+                self.cluster.kill(&[node]);
+                self.cluster.remove(node);
+                fs::remove_dir_all(lost.data_dir)?;
+                sleep(time).await;
+                self.add_node(Some(&lost.name)).await?;
+                self.vacant = machine;
+            }
         }
         Ok(())
     }
@@ -249,7 +258,7 @@ impl<'a> Site<'a> {
         poll(self.context.options.settle_time_max, POLL_INTERVAL, ask).await
     }
 
-    async fn add_node(&mut self) -> anyhow::Result<()> {
+    async fn add_node(&mut self, dead_node: Option<&str>) -> anyhow::Result<()> {
         self.names_used += 1;
         let mut spec = self.machines[self.vacant].clone();
         spec.name = format!("n{}", self.names_used);
@@ -258,16 +267,25 @@ impl<'a> Site<'a> {
         spec.flags.extend(self.cluster.secure_flags().await?);
         let address = spec.resp.expect("each machine has a Redis address");
         self.cluster.add(spec)?;
+        if let Some(name) = dead_node {
+            self.cluster.wait_all_ready().await?;
+            self.request_removal(name, "?force=true").await?;
+        }
         self.cluster.launch_missing().await?;
         self.outages.end(address, now_ms());
         Ok(())
     }
 
+    async fn request_removal(&self, name: &str, query: &str) -> anyhow::Result<()> {
+        let path = format!("/v1/cluster/nodes/{name}{query}");
+        let time_max = self.context.options.settle_time_max;
+        self.cluster.operator().send_until("DELETE", &path, &[200], time_max).await.map(drop)
+    }
+
     async fn remove_node(&mut self, node: usize) -> anyhow::Result<()> {
         let time_max = self.context.options.settle_time_max;
         let spec = self.cluster.spec(node).clone();
-        let path = format!("/v1/cluster/nodes/{}", spec.name);
-        self.cluster.operator().send_until("DELETE", &path, &[200], time_max).await?;
+        self.request_removal(&spec.name, "").await?;
         let has_ended = async || self.cluster.has_ended(node);
         wait_for("the end of the removed node", time_max, has_ended).await?;
         ensure!(self.cluster.reports_removal(node), "{}: {}", spec.name, spec.output_tail());
@@ -279,6 +297,7 @@ impl<'a> Site<'a> {
         for address in self.cluster.redis_addresses() {
             self.outages.begin(address, now_ms());
         }
+        self.outages.note_fault(Fault::Kill, now_ms()..u64::MAX);
         kill_all(&mut self.cluster);
     }
 

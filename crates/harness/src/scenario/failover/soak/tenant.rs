@@ -1,16 +1,14 @@
 //! A second application. Its user is confined to a cache, which it keeps overflowing.
 
-use super::outages::FailedCommand;
+use super::clients::Clients;
 use super::site::Site;
 use crate::options::Options;
-use crate::redis_client::{Credentials, RedisClient};
+use crate::redis_client::Credentials;
 use crate::scenario::limits::template;
 use anyhow::{Context, ensure};
 use flotilla_local_cluster::follower::now_ms;
 use flotilla_protocol::databases::DatabaseStatus;
 use serde_json::json;
-use std::cell::RefCell;
-use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -18,8 +16,6 @@ const STEPS_PER_CONNECTION: u64 = 10;
 const PAUSE: Duration = Duration::from_millis(200);
 
 pub(super) struct Tenant {
-    pub(super) addresses: RefCell<Vec<SocketAddr>>,
-    pub(super) errors: RefCell<Vec<FailedCommand>>,
     credentials: Credentials,
 }
 
@@ -31,32 +27,20 @@ impl Tenant {
         cluster.operator().send_until("PUT", &path, &[200], options.settle_time_max).await?;
         let user = json!({"name": "tenant", "read": [""], "write": [""], "databases": [1]});
         let token = cluster.create_user(&user).await?;
-        Ok(Tenant {
-            addresses: cluster.redis_addresses().into(),
-            errors: RefCell::default(),
-            credentials: Credentials { token, ..site.credentials.clone() },
-        })
+        Ok(Tenant { credentials: Credentials { token, ..site.credentials.clone() } })
     }
 
     /// Uses the nodes in turn, until it is dropped.
-    pub(super) async fn run(&self) -> anyhow::Result<()> {
+    pub(super) async fn run(&self, clients: &Clients) -> anyhow::Result<()> {
         for round in 0..u64::MAX {
-            let addresses = self.addresses.borrow().clone();
-            let node = addresses[round as usize % addresses.len()];
-            let mut client =
-                RedisClient::new(node).with_credentials(Some(self.credentials.clone()));
+            let (node, mut client) = clients.client(round, &self.credentials);
             ensure!(client.call(&["FLUSHDB"]).await.is_err(), "the tenant has flushed database 0");
             for step in round * STEPS_PER_CONNECTION..(round + 1) * STEPS_PER_CONNECTION {
                 sleep(PAUSE).await;
                 let commands = template::encode("SELECT 1 ; 4( SET k# <8000?> ; )", step);
                 let sent_ms = now_ms();
                 if let Err(error) = client.pipeline(&commands).await {
-                    let time_ms = sent_ms..now_ms();
-                    self.errors.borrow_mut().push(FailedCommand {
-                        node,
-                        time_ms,
-                        error: error.to_string(),
-                    });
+                    clients.note_error(node, sent_ms, &error);
                     break;
                 }
             }

@@ -2,8 +2,8 @@
 //! so the last third is compared with the middle one.
 
 use super::Soak;
-use super::outages::Outages;
-use crate::check::ledger::Ledger;
+use super::outages::{Outages, RECOVERY_MS};
+use crate::check::ledger::{Ledger, Transfer};
 use crate::check::resources::resident_mib;
 use crate::options::Options;
 use crate::plot::{self, Line};
@@ -89,6 +89,7 @@ impl Trends {
         let latencies = self.latencies_ms(ledger, outages);
         let line = judge(name, &latencies, p99, report);
         report_stalls(&latencies, report);
+        report_tail(ledger, outages, report);
         charts.push(("latency, ms".to_owned(), vec![line]));
         if let Some(file) = &options.plot {
             std::fs::write(file, plot::lines(&charts))?;
@@ -127,6 +128,20 @@ fn report_stalls(latencies_ms: &[Vec<f64>], report: &mut Report) {
     report.figure("slowest transfer at a healthy node, ms, by third", summaries.map(|s| s.worst));
     report.figure("transfers at healthy nodes, by third", counts);
     report.ratio("time per transfer, growth", counts[1] as f64 / counts[2] as f64, ..=GROWTH_MAX);
+}
+
+/// The latency at all nodes in the times without a fault, and the slowest transfer of the run.
+fn report_tail(ledger: &Ledger, outages: &Outages, report: &mut Report) {
+    let all = || ledger.sessions.iter().flat_map(|session| &session.transfers);
+    let latency_ms = |transfer: &Transfer| transfer.ended_ms.saturating_sub(transfer.sent_ms);
+    let faults = |one: &Transfer| outages.faults_near(&(one.sent_ms..one.ended_ms), RECOVERY_MS);
+    let calm = all().filter(|transfer| faults(transfer).is_empty());
+    let calm = Summary::of(calm.map(|transfer| latency_ms(transfer) as f64));
+    report.figure("transfers without a fault, ms", calm);
+    report.ratio("without a fault, p99 over the median", calm.p99 / calm.median, ..=10.0);
+    report.bar(calm.worst < 1_000.0, "a transfer without a fault took a second");
+    let describe = |one| format!("{} ms, near {:?}: {one:?}", latency_ms(one), faults(one));
+    report.figure("slowest transfer", all().max_by_key(|one| latency_ms(one)).map(describe));
 }
 
 /// Reports a figure for each third. Returns its line, with the middle third as the reference.

@@ -1,0 +1,122 @@
+//! Clients that give a write up after a second, and continue at the next node. Each writes rising
+//! numbers to its own key, and sees which number it replaces.
+
+use super::clients::{Clients, REFUSALS};
+use super::faults::Fault;
+use super::outages::{Outages, RECOVERY_MS};
+use crate::redis_client::{Credentials, last_text};
+use anyhow::{bail, ensure};
+use flotilla_local_cluster::follower::now_ms;
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+
+/// The shortest timeout that the manual recommends.
+const TIMEOUT: Duration = Duration::from_secs(1);
+const PAUSE: Duration = Duration::from_millis(200);
+const WRITES_PER_CONNECTION: usize = 100;
+const SCRIPT: &str = "return redis.call('GETSET', KEYS[1], ARGV[1])";
+
+#[derive(Default)]
+pub(super) struct Impatient {
+    sent: u64,
+    acknowledged: u64,
+    /// The writes that may still take effect, once, with their Unix times.
+    abandoned: BTreeMap<u64, Range<u64>>,
+    /// The times of those that have replaced a later, acknowledged write.
+    late: Vec<Range<u64>>,
+    timeouts: Vec<Range<u64>>,
+}
+
+impl Impatient {
+    /// Runs until it is dropped, or a write is lost.
+    pub(super) async fn run(
+        &mut self,
+        id: u64,
+        clients: &Clients,
+        credentials: &Credentials,
+    ) -> anyhow::Result<()> {
+        let key = format!("impatient:{id}");
+        for turn in id..u64::MAX {
+            let (node, mut client) = clients.client(turn, credentials);
+            for _ in 0..WRITES_PER_CONNECTION {
+                sleep(PAUSE).await;
+                self.sent += 1;
+                let (number, sent_ms) = (self.sent.to_string(), now_ms());
+                let words: &[&str] = match self.sent % 2 {
+                    0 => &["GETSET", &key, &number],
+                    _ => &["EVAL", SCRIPT, "1", &key, &number],
+                };
+                // Dropping the call closes the connection.
+                match timeout(TIMEOUT, client.call(words)).await {
+                    Ok(Ok(reply)) => self.note_reply(last_text(&reply).unwrap_or("0").parse()?)?,
+                    Ok(Err(error)) => {
+                        clients.note_error(node, sent_ms, &error);
+                        if !REFUSALS.iter().any(|text| error.to_string().starts_with(text)) {
+                            self.abandoned.insert(self.sent, sent_ms..now_ms());
+                        }
+                        break;
+                    }
+                    Err(_) => {
+                        self.abandoned.insert(self.sent, sent_ms..now_ms());
+                        self.timeouts.push(sent_ms..now_ms());
+                        break;
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn note_reply(&mut self, replaced: u64) -> anyhow::Result<()> {
+        let expected = std::mem::replace(&mut self.acknowledged, self.sent);
+        match self.abandoned.remove(&replaced) {
+            Some(time_ms) if replaced < expected => self.late.push(time_ms),
+            None if replaced != expected => bail!("a key has {replaced} after write {expected}"),
+            _ => {}
+        }
+        Ok(())
+    }
+}
+
+/// A write may be late only in a link that is steadily slow (docs/concepts/guarantees.md).
+pub(super) fn check(all: &[Impatient], outages: &Outages) -> anyhow::Result<String> {
+    ensure!(all.iter().all(|client| client.acknowledged > 0), "a client has got no reply");
+    let late = Vec::from_iter(all.iter().flat_map(|client| &client.late));
+    for time_ms in &late {
+        let faults = outages.faults_near(time_ms, 0);
+        ensure!(
+            faults.contains(&Fault::Distance) || faults.contains(&Fault::PacketLoss),
+            "the write of {time_ms:?} ms has undone a later one, during {faults:?}"
+        );
+    }
+    let sent: u64 = all.iter().map(|client| client.sent).sum();
+    let abandoned: usize = all.iter().map(|client| client.timeouts.len()).sum();
+    Ok(format!("{sent} writes, {abandoned} given up, {} late in a slow link", late.len()))
+}
+
+pub(super) fn timeouts_without_fault(all: &[Impatient], outages: &Outages) -> usize {
+    let timeouts = all.iter().flat_map(|client| &client.timeouts);
+    timeouts.filter(|time_ms| outages.faults_near(time_ms, RECOVERY_MS).is_empty()).count()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_slow_link_excuses_a_write_that_undoes_a_later_one() {
+        let passes = |replaced, fault| {
+            let abandoned = [(2, 10..20), (4, 30..40)].into();
+            let mut client =
+                Impatient { sent: 5, acknowledged: 3, abandoned, ..Impatient::default() };
+            let mut outages = Outages::default();
+            outages.note_fault(fault, 0..15);
+            client.note_reply(replaced).and_then(|()| check(&[client], &outages)).is_ok()
+        };
+        let passing = |fault| Vec::from_iter((0..=5).filter(|replaced| passes(*replaced, fault)));
+        assert_eq!(passing(Fault::CutOff), [3, 4]);
+        assert_eq!(passing(Fault::Distance), [2, 3, 4]);
+    }
+}
