@@ -83,15 +83,30 @@ impl FileDisk {
 
     /// The bytes that this process may still write to the file system, and its size. `None` if the
     /// file system does not report them.
-    #[allow(unsafe_code, reason = "std has no function for the free space of a file system")]
     pub fn space(&self) -> Option<(u64, u64)> {
+        let found = self.file_system()?;
+        Some((found.f_bavail * found.f_frsize, found.f_blocks * found.f_frsize))
+    }
+
+    /// The free bytes with those that the file system keeps for root. `None` for any other user.
+    #[allow(unsafe_code, reason = "std does not know the user")]
+    pub(crate) fn space_of_root(&self) -> Option<u64> {
+        /// ext4 counts up to so many bytes as free that not even root gets.
+        const UNUSABLE_BYTES: u64 = 16 << 20;
+        // SAFETY: it takes no arguments, and cannot fail.
+        let is_root = unsafe { libc::geteuid() } == 0;
+        let found = self.file_system().filter(|_| is_root)?;
+        Some((found.f_bfree * found.f_frsize).saturating_sub(UNUSABLE_BYTES))
+    }
+
+    #[allow(unsafe_code, reason = "std has no function for the free space of a file system")]
+    fn file_system(&self) -> Option<libc::statvfs> {
         let path = CString::new(self.dir.as_os_str().as_bytes()).ok()?;
         let mut found = std::mem::MaybeUninit::<libc::statvfs>::uninit();
         // SAFETY: the path ends with a zero byte, and the call fills the struct if it succeeds.
         let known = unsafe { libc::statvfs(path.as_ptr(), found.as_mut_ptr()) } == 0;
         // SAFETY: the call has filled the struct.
-        let found = known.then(|| unsafe { found.assume_init() })?;
-        Some((found.f_bavail * found.f_frsize, found.f_blocks * found.f_frsize))
+        known.then(|| unsafe { found.assume_init() })
     }
 
     /// Lets the disk write what is only in memory, and waits for the part that it was writing. This

@@ -193,7 +193,15 @@ impl Engine {
         }
         let reported = self.disk.space().filter(|(_, total)| *total > 0);
         let (free, total) = reported.unwrap_or((u64::MAX / 2, u64::MAX / 2));
-        Space { free, total }
+        let mut space = Space { free, total };
+        // If root has filled the disk, even the released reserve counts as space of root. The store
+        // then takes enough of that to free its garbage.
+        if free < space.floor()
+            && let Some(bytes) = self.disk.space_of_root()
+        {
+            space.free = bytes.clamp(free, space.floor());
+        }
+        space
     }
 
     /// Tests add errors, crashes and concurrent writes here.
