@@ -3,6 +3,7 @@
 //! Every allocation calls functions that are compiled with the `#[global_allocator]`. So it is in
 //! this optimized crate, and not in the command line.
 #![expect(unsafe_code, reason = "neither mimalloc nor the kernel has a safe interface for this")]
+#![expect(clippy::disallowed_methods, reason = "a timer thread returns freed pages")]
 
 use flotilla_types::ByteSize;
 use libc::{c_int, c_long, c_ulong};
