@@ -20,6 +20,8 @@ const REPLICA: ReplicaKey = ReplicaKey { group: GroupId(3), replica: ReplicaId(1
 struct SmallStore {
     store: SimulatedStore,
     free: Arc<AtomicUsize>,
+    /// The bytes that [`StateStore::release_reserve`] frees.
+    reserve: Arc<AtomicUsize>,
     is_persist_due: Arc<AtomicBool>,
 }
 
@@ -56,6 +58,14 @@ impl StateStore for SmallStore {
         self.free.load(SeqCst) >= bytes
     }
 
+    fn release_reserve(&self) {
+        self.free.fetch_add(self.reserve.swap(0, SeqCst), SeqCst);
+    }
+
+    fn has_tables_within(&self, _prefix: &[u8]) -> bool {
+        self.reserve.load(SeqCst) > 0
+    }
+
     fn is_persist_due(&self) -> bool {
         self.is_persist_due.load(SeqCst)
     }
@@ -65,6 +75,7 @@ fn store(free: usize) -> SmallStore {
     SmallStore {
         store: SimulatedStore::new(),
         free: Arc::new(AtomicUsize::new(free)),
+        reserve: Arc::default(),
         is_persist_due: Arc::default(),
     }
 }
@@ -106,6 +117,20 @@ fn deleted_rows_do_not_fill_the_memory() {
     assert!(applier.sweep(4).expect("no fault") && count() == 9);
     store.is_persist_due.store(false, SeqCst);
     assert!(applier.sweep(4).expect("no fault") && count() == 5);
+}
+
+#[test]
+fn removal_of_a_large_replica_gets_the_reserve_of_a_full_disk() {
+    let disk = store(1 << 20);
+    let store = RecentStore::new(disk.clone());
+    let mut applier = applier(store.clone());
+    store.persist().expect("there is space");
+    disk.free.store(0, SeqCst);
+    disk.reserve.store(1 << 20, SeqCst);
+    applier.destroy(REPLICA).expect("there is memory");
+    assert!(matches!(store.persist(), Err(StoreError::DiskFull(_))));
+    assert!(applier.sweep(4).expect("no fault"), "it waits for the checkpoint");
+    store.persist().expect("it gets the reserve");
 }
 
 /// The rows of a running checkpoint will need space too.

@@ -328,6 +328,10 @@ impl<S: StateStore> Applier<S> {
             return Ok(true);
         }
         if !self.store.is_durable(&layout::dead_key(replica, generation)) {
+            // On a full disk, nothing else would give that checkpoint its space.
+            if !self.store.has_room(0) {
+                self.store.release_reserve();
+            }
             return Ok(false);
         }
         match self.store.drop_tables_within(&prefix) {

@@ -16,6 +16,7 @@ use std::os::fd::AsRawFd;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 use std::time::UNIX_EPOCH;
 
 static ZEROS: [u8; 128 << 10] = [0; 128 << 10];
@@ -89,13 +90,14 @@ impl FileDisk {
     }
 
     /// The free bytes with those that the file system keeps for root. `None` for any other user.
-    #[allow(unsafe_code, reason = "std does not know the user")]
     pub(crate) fn space_of_root(&self) -> Option<u64> {
         /// ext4 counts up to so many bytes as free that not even root gets.
         const UNUSABLE_BYTES: u64 = 16 << 20;
-        // SAFETY: it takes no arguments, and cannot fail.
-        let is_root = unsafe { libc::geteuid() } == 0;
-        let found = self.file_system().filter(|_| is_root)?;
+        static IS_ROOT: LazyLock<bool> = LazyLock::new(is_root_of_machine);
+        if !*IS_ROOT {
+            return None;
+        }
+        let found = self.file_system()?;
         Some((found.f_bfree * found.f_frsize).saturating_sub(UNUSABLE_BYTES))
     }
 
@@ -161,6 +163,15 @@ impl DiskFile {
             DiskError::of(source, attempted, self.path.display().to_string(), offset)
         })
     }
+}
+
+/// Root in a rootless container is another user to the file system.
+#[allow(unsafe_code, reason = "std does not know the user")]
+fn is_root_of_machine() -> bool {
+    // SAFETY: it takes no arguments, and cannot fail.
+    let is_root = unsafe { libc::geteuid() } == 0;
+    let map = std::fs::read_to_string("/proc/self/uid_map");
+    is_root && map.map_or(true, |map| map.split_whitespace().take(2).eq(["0", "0"]))
 }
 
 impl Disk for FileDisk {

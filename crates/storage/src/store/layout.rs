@@ -171,6 +171,13 @@ pub fn data_row(replica: ReplicaKey, generation: u32, kind: RowKind, rest: &[u8]
     row
 }
 
+/// Whether a row stores a key or a chunk of its value, and not an index or a record.
+pub(crate) fn is_row_of_key(row: &[u8]) -> bool {
+    use RowKind::{Chunk, Key, SpaceChunk, SpaceKey};
+    let kind = row.get(GENERATION_PREFIX_BYTES).copied().and_then(RowKind::from_byte);
+    matches!(kind, Some(Key | Chunk | SpaceKey | SpaceChunk))
+}
+
 /// The first key after all keys that start with `prefix`.
 pub fn prefix_end(prefix: &[u8]) -> Vec<u8> {
     let mut end = prefix.to_vec();

@@ -193,15 +193,7 @@ impl Engine {
         }
         let reported = self.disk.space().filter(|(_, total)| *total > 0);
         let (free, total) = reported.unwrap_or((u64::MAX / 2, u64::MAX / 2));
-        let mut space = Space { free, total };
-        // If root has filled the disk, even the released reserve counts as space of root. The store
-        // then takes enough of that to free its garbage.
-        if free < space.floor()
-            && let Some(bytes) = self.disk.space_of_root()
-        {
-            space.free = bytes.clamp(free, space.floor());
-        }
-        space
+        Space { free, usable: self.disk.space_of_root().unwrap_or(0).max(free), total }
     }
 
     /// Tests add errors, crashes and concurrent writes here.
@@ -273,7 +265,7 @@ impl StateStore for EngineStore {
 
     fn has_room(&self, bytes: usize) -> bool {
         // The log grows meanwhile. Without any space, even deletes could not be written.
-        self.0.space().free >= bytes as u64 / 2 * 3
+        self.0.space().usable >= bytes as u64 / 2 * 3
     }
 
     fn release_reserve(&self) {

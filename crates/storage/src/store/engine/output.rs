@@ -20,6 +20,8 @@ pub(super) struct Output<'a> {
     pub(super) number_base: SeqNo,
     /// It fails if less space is free.
     free_bytes_min: u64,
+    /// Whether it replaces larger tables, and may therefore use the blocks of root.
+    pub(super) frees_space: bool,
     /// Of the store with the finished tables.
     totals: Totals,
     pub(super) sizes: Sizes,
@@ -46,6 +48,7 @@ impl<'a> Output<'a> {
             engine,
             number_base: 0,
             free_bytes_min,
+            frees_space: false,
             totals,
             sizes: totals.sizes(&engine.options),
             writer: None,
@@ -99,7 +102,9 @@ impl<'a> Output<'a> {
         let name = self.unfinished.expect("a table is open").to_string();
         // The sync at the end of the table reports errors.
         let _ = disk.open(&name).and_then(|file| disk.start_writing(&file));
-        if self.engine.space().free < self.free_bytes_min { Err(disk_full()) } else { Ok(()) }
+        let space = self.engine.space();
+        let free = if self.frees_space { space.usable } else { space.free };
+        if free < self.free_bytes_min { Err(disk_full()) } else { Ok(()) }
     }
 
     /// Makes the open table durable, if there is one.

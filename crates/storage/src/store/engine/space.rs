@@ -9,6 +9,10 @@ const RESERVE_NAME: &str = "reserve";
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Space {
     pub(super) free: u64,
+    /// Like `free`, with the blocks that the file system keeps for root if this process is root.
+    /// Only the work that frees garbage uses them. If root has filled the disk, they are all that
+    /// the release of the [`Reserve`] brings.
+    pub(super) usable: u64,
     pub(super) total: u64,
 }
 
@@ -25,6 +29,11 @@ impl Space {
 
     pub(super) fn accepts_puts(self) -> bool {
         self.free >= (256 * MIB).min(self.total / 8)
+    }
+
+    /// Whether a node that refuses puts accepts them again, if it gets so many more bytes.
+    pub(super) fn resumes_puts(self, bytes: u64) -> bool {
+        self.free + bytes >= (256 * MIB).min(self.total / 8) / 8 * 9
     }
 
     /// Whether so many more bytes, and the next file of the log, could end the puts.

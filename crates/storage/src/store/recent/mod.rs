@@ -20,7 +20,7 @@ pub use view::RecentView;
 use super::memtable::{Memtable, Row, SortedRows};
 use super::{
     CheckpointAdvice, CompactionPacer, Load, MergeStatus, Persist, StateStore, StoreError,
-    StoreMemory, WriteBatch,
+    StoreMemory, WriteBatch, layout,
 };
 use crate::disk::LostFile;
 use bytes::Bytes;
@@ -30,8 +30,8 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLock
 const CHECKPOINT_BYTES_DEFAULT: usize = 64 << 20;
 /// A checkpoint is advised when slow scans have read this many together.
 const SCANNED_TOMBSTONES_MAX: usize = 100_000;
-/// Only a checkpoint with this many deleted rows gets the reserve of a full disk. Otherwise the
-/// program that has filled the disk would take that space too, before anyone deletes keys.
+/// Only a checkpoint with this many deleted rows of keys gets the reserve of a full disk. Otherwise
+/// the program that has filled the disk would take that space too, before anyone deletes keys.
 const RESERVE_TOMBSTONES_MIN: usize = 64;
 
 /// Clones share the store.
@@ -61,7 +61,7 @@ struct Layers {
     written: Memtable,
     /// The memory of `written`.
     written_bytes: usize,
-    /// About how many deleted rows the engine does not have yet.
+    /// About how many deleted rows of keys the engine does not have yet.
     tombstones: usize,
     /// The part of `tombstones` that the running checkpoint writes.
     written_tombstones: usize,
@@ -237,7 +237,9 @@ impl<S: StateStore> StateStore for RecentStore<S> {
     fn write(&self, batch: WriteBatch) -> Result<(), StoreError> {
         let mut layers = self.change();
         for row in batch.rows {
-            layers.tombstones += usize::from(row.value().is_none());
+            if row.value().is_none() && layout::is_row_of_key(row.key()) {
+                layers.tombstones += 1;
+            }
             layers.recent.insert(row);
         }
         let is_full = layers.recent.memory_bytes() > self.checkpoint_bytes / 2 * 3;

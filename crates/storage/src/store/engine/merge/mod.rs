@@ -72,7 +72,8 @@ pub(super) struct State {
 #[derive(Clone, Copy)]
 struct Shortage {
     written_rows: u64,
-    free_bytes: u64,
+    usable_bytes: u64,
+    reserved_bytes: u64,
 }
 
 impl Merges {
@@ -130,8 +131,11 @@ impl Engine {
         let table_bytes = self.options.table_bytes.0;
         let is_short = self.need(space, false) != Need::Low;
         merges.needs_views_closed.store(is_short && self.has_old_views(), Relaxed);
+        let reserved_bytes = lock(&self.reserve).bytes;
         if state.shortage.is_some_and(|then| {
-            then.written_rows == rows && space.free < then.free_bytes + table_bytes / 4
+            then.written_rows == rows
+                && then.reserved_bytes == reserved_bytes
+                && space.usable < then.usable_bytes + table_bytes / 4
         }) {
             // Samples need no space, and may show enough garbage to release the reserve.
             let sampled = self.renew_estimates(SAMPLED_TABLES_MAX, &mut state, Need::Urgent, rows);
@@ -145,12 +149,14 @@ impl Engine {
             Err(Stop::Interrupted) => Ok(!merges.is_stopped.load(Relaxed)),
             Err(Stop::Failed(error)) => Err(error),
         };
+        let space_after = self.space();
         state.shortage = matches!(result, Err(StoreError::DiskFull(_))).then(|| Shortage {
             written_rows: rows,
-            free_bytes: space.free.min(self.space().free),
+            usable_bytes: space.usable.min(space_after.usable),
+            reserved_bytes,
         });
         let store_bytes = self.tables().totals.file_bytes;
-        lock(&self.reserve).adapt(&self.disk, self.space(), store_bytes, table_bytes);
+        lock(&self.reserve).adapt(&self.disk, space_after, store_bytes, table_bytes);
         if !matches!(result, Ok(true)) {
             state.rested_at = Some(rows);
             merges.is_working.store(false, Relaxed);
@@ -165,7 +171,7 @@ impl Engine {
     fn garbage_would_admit_puts(&self) -> bool {
         let space = self.space();
         let gain = self.merges.garbage_bytes.load(Relaxed) + lock(&self.reserve).bytes;
-        !space.accepts_puts() && Space { free: space.free + gain, ..space }.accepts_puts()
+        !space.resumes_puts(0) && space.resumes_puts(gain)
     }
 
     fn run_step(&self, state: &mut State, rows: u64, space: Space) -> Result<bool, Stop> {
@@ -198,7 +204,7 @@ impl Engine {
     fn conditions(&self, room: u64, is_idle: bool, state: &State) -> Conditions {
         let table_bytes = self.tables().totals.sizes(&self.options).table_bytes;
         // Small checkpoints are merged even on a full disk.
-        let room = room.max(PART_BYTES.min(self.space().free / 4));
+        let room = room.max(PART_BYTES.min(self.space().usable / 4));
         let is_space_short = !is_idle && self.need(self.space(), false) != Need::Low;
         Conditions { table_bytes, room, is_idle, is_space_short, owed: state.owed }
     }
@@ -221,7 +227,10 @@ impl Engine {
     /// Returns whether it has found a table to clean.
     fn free_garbage(&self, state: &mut State, need: Need, rows: u64) -> Result<bool, Stop> {
         let (tables, table_bytes) = (self.tables(), self.options.table_bytes.0);
-        let room = self.space().free + lock(&self.reserve).bytes;
+        let mut room = self.space().usable;
+        if self.garbage_would_admit_puts() {
+            room += lock(&self.reserve).bytes;
+        }
         // A table that a view keeps would take its space twice.
         let has_old_views = self.has_old_views();
         let is_allowed = |table: &Arc<Table>| {

@@ -137,6 +137,7 @@ pub(super) fn merge(engine: &Engine, merge: Merge<Arc<Table>>, kept_free: u64) -
 pub(super) fn clean(engine: &Engine, run: usize, old: Run) -> Result<(), Stop> {
     let tables = engine.tables();
     let mut rewrite = Rewrite::new(engine, run, PART_BYTES);
+    rewrite.output.frees_space = true;
     let (first, end) = (old[0].first_key(), [old[old.len() - 1].last_key(), &[0]].concat());
     let newer = tables.runs[run + 1..].iter().map(|run| overlapping(run, first, &end).to_vec());
     let newer = Tables::new(newer.collect());

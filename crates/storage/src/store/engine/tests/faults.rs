@@ -13,16 +13,23 @@ pub(in crate::store::engine) struct Faults {
     pub(super) hook: Mutex<Option<Hook>>,
     /// The size of an imagined disk, or 0.
     pub(super) capacity: AtomicU64,
+    /// The files of other programs on that disk.
+    pub(super) other_bytes: AtomicU64,
+    /// The part of that disk that only root may use.
+    pub(super) bytes_of_root: AtomicU64,
 }
 
 impl Faults {
     pub(in crate::store::engine) fn space(&self, engine: &Engine) -> Option<Space> {
         let total = self.capacity.load(Relaxed);
-        (total > 0).then(|| Space { free: total.saturating_sub(used_bytes(engine)), total })
+        (total > 0).then(|| {
+            let usable = total.saturating_sub(used_bytes(engine) + self.other_bytes.load(Relaxed));
+            Space { free: usable.saturating_sub(self.bytes_of_root.load(Relaxed)), usable, total }
+        })
     }
 
     pub(in crate::store::engine) fn pass(&self, engine: &Engine) -> Result<(), StoreError> {
-        if self.space(engine).is_some_and(|space| space.free == 0) {
+        if self.space(engine).is_some_and(|space| space.usable == 0) {
             return Err(disk_full());
         }
         // The hook itself may write.

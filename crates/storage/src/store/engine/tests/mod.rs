@@ -2,6 +2,7 @@
 #![expect(clippy::disallowed_methods, reason = "the engine uses real files")]
 
 mod faults;
+mod reserve;
 mod size;
 
 pub(super) use faults::Faults;
@@ -42,7 +43,8 @@ fn key_of(replica: u64, number: u64) -> Bytes {
 
 fn used_bytes(engine: &Engine) -> u64 {
     let files = engine.folder.path.read_dir().expect("a folder").flatten();
-    files.flat_map(|file| file.metadata()).map(|file| file.len()).sum()
+    let table_bytes: u64 = files.flat_map(|file| file.metadata()).map(|file| file.len()).sum();
+    table_bytes + lock(&engine.reserve).bytes
 }
 
 impl CompactionPacer for Arc<AtomicU64> {

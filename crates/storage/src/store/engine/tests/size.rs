@@ -1,7 +1,6 @@
 //! The space and the merged bytes of stores with many small tables.
 
 use super::*;
-use crate::store::RecentStore;
 
 const TABLE_BYTES: u64 = 32 << 10;
 const VALUE_BYTES: usize = 480;
@@ -219,63 +218,6 @@ fn many_checkpoints_of_tombstones_free_a_disk_below_its_floor() {
     store.0.faults.capacity.store(used_bytes(&store.0) + (4 << 20), Relaxed);
     compact_all(&store);
     assert!(store.disk_bytes() < 20 << 20);
-}
-
-/// A store of 16 MB with its reserve. So many of each 32 rows are garbage, and another program has
-/// just filled the disk.
-fn store_on_full_disk(garbage: u64) -> (tempfile::TempDir, RecentStore<EngineStore>) {
-    let (directory, store) = open(with_tables(1 << 20));
-    let put = |at| RowWrite { key: key_of(0, at), value: Some(vec![7; 4_000].into()) };
-    store.write_sorted(&mut (0..4_000).map(put)).expect("there is space");
-    compact_all(&store);
-    let deletes = (0..garbage * 125).map(|at| RowWrite { key: key_of(0, at), value: None });
-    store.write(deletes.collect()).expect("there is space");
-    store.0.faults.capacity.store(used_bytes(&store.0), Relaxed);
-    (directory, RecentStore::new(store))
-}
-
-fn has_reserve_after_merges(store: &RecentStore<EngineStore>) -> bool {
-    for _ in 0..20 {
-        assert!(matches!(store.compact(), Ok(_) | Err(StoreError::DiskFull(_))));
-    }
-    lock(&store.engine().0.reserve).bytes > 0
-}
-
-#[test]
-fn reserve_of_a_full_disk_waits_for_deletes() {
-    let (_directory, store) = store_on_full_disk(1);
-    for (deleted, keeps_reserve) in [(1, true), (1_000, false)] {
-        let deletes = (0..deleted).map(|at| RowWrite { key: key_of(0, 2_000 + at), value: None });
-        store.write(deletes.collect()).expect("there is memory");
-        assert!(matches!(store.persist(), Err(StoreError::DiskFull(_))));
-        assert_eq!(has_reserve_after_merges(&store), keeps_reserve);
-    }
-    let (_directory, store) = store_on_full_disk(8);
-    assert!(!has_reserve_after_merges(&store), "a quarter of the rows was deleted before");
-}
-
-#[test]
-fn deletes_during_a_checkpoint_get_the_reserve_for_the_next_one() {
-    let (_directory, store) = store_on_full_disk(1);
-    let checkpoint = store.begin_persist().expect("it has no rows");
-    let deletes = (2_000..3_000).map(|at| RowWrite { key: key_of(0, at), value: None });
-    store.write(deletes.collect()).expect("there is memory");
-    checkpoint().expect("it has no rows");
-    assert!(matches!(store.persist(), Err(StoreError::DiskFull(_))));
-    assert!(!has_reserve_after_merges(&store));
-}
-
-#[test]
-fn garbage_that_is_spread_over_many_tables_gets_the_reserve() {
-    let ((_directory, store), count) = (open(with_tables(TABLE_BYTES)), 400 * ROWS_PER_TABLE);
-    let put = |at| RowWrite { key: key_of(0, at), value: Some(vec![7; VALUE_BYTES].into()) };
-    store.write_sorted(&mut (0..count).map(put)).expect("there is space");
-    compact_all(&store);
-    let deletes = (0..count).step_by(8).map(|at| RowWrite { key: key_of(0, at), value: None });
-    store.write(deletes.collect()).expect("there is space");
-    store.0.faults.capacity.store(used_bytes(&store.0), Relaxed);
-    assert!(lock(&store.0.reserve).bytes > 0);
-    assert!(!has_reserve_after_merges(&RecentStore::new(store)));
 }
 
 #[test]
