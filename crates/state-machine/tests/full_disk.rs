@@ -121,16 +121,18 @@ fn deleted_rows_do_not_fill_the_memory() {
 
 #[test]
 fn removal_of_a_large_replica_gets_the_reserve_of_a_full_disk() {
-    let disk = store(1 << 20);
-    let store = RecentStore::new(disk.clone());
-    let mut applier = applier(store.clone());
-    store.persist().expect("there is space");
-    disk.free.store(0, SeqCst);
-    disk.reserve.store(1 << 20, SeqCst);
-    applier.destroy(REPLICA).expect("there is memory");
-    assert!(matches!(store.persist(), Err(StoreError::DiskFull(_))));
-    assert!(applier.sweep(4).expect("no fault"), "it waits for the checkpoint");
-    store.persist().expect("it gets the reserve");
+    for (free, keeps_reserve) in [(0, false), (4 << 10, false), (8 << 20, true)] {
+        let disk = store(1 << 20);
+        let store = RecentStore::new(disk.clone());
+        let mut applier = applier(store.clone());
+        store.persist().expect("there is space");
+        disk.free.store(free, SeqCst);
+        disk.reserve.store(1 << 20, SeqCst);
+        applier.destroy(REPLICA).expect("there is memory");
+        assert!(applier.sweep(4).expect("no fault"), "it waits for the checkpoint");
+        assert_eq!(disk.reserve.load(SeqCst) > 0, keeps_reserve, "with {free} free bytes");
+        store.persist().expect("there is space now");
+    }
 }
 
 /// The rows of a running checkpoint will need space too.

@@ -19,6 +19,8 @@ use std::ops::ControlFlow;
 const CLEAR_ROWS: usize = 1000;
 /// Reading more at once would delay the writes of all shards.
 pub const SWEEP_BYTES: usize = 1 << 20;
+/// Besides its rows, a checkpoint writes an index and a new list of tables.
+const CHECKPOINT_MARGIN_BYTES: usize = 1 << 20;
 /// The rest of a larger snapshot is written as tables.
 const BATCHED_BYTES_MAX: usize = 1 << 20;
 
@@ -329,7 +331,7 @@ impl<S: StateStore> Applier<S> {
         }
         if !self.store.is_durable(&layout::dead_key(replica, generation)) {
             // On a full disk, nothing else would give that checkpoint its space.
-            if !self.store.has_room(0) {
+            if !self.store.has_room(CHECKPOINT_MARGIN_BYTES) {
                 self.store.release_reserve();
             }
             return Ok(false);

@@ -170,8 +170,10 @@ impl Engine {
     /// the reserve is kept until keys are deleted.
     fn garbage_would_admit_puts(&self) -> bool {
         let space = self.space();
-        let gain = self.merges.garbage_bytes.load(Relaxed) + lock(&self.reserve).bytes;
-        !space.resumes_puts(0) && space.resumes_puts(gain)
+        let garbage_bytes = self.merges.garbage_bytes.load(Relaxed);
+        garbage_bytes > 0
+            && !space.resumes_puts(0)
+            && space.resumes_puts(garbage_bytes + lock(&self.reserve).bytes)
     }
 
     fn run_step(&self, state: &mut State, rows: u64, space: Space) -> Result<bool, Stop> {

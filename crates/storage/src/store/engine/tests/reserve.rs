@@ -107,3 +107,18 @@ fn deletes_free_a_disk_that_root_has_filled() {
     store.persist().expect("it gets the reserve");
     assert!(run_merges(&store) > 0);
 }
+
+#[test]
+fn failed_merge_does_not_get_the_reserve_without_garbage() {
+    let (_directory, store) = on_full_disk(MIB, 0..0);
+    let engine = store.engine();
+    // The reserve alone would admit puts.
+    engine.0.faults.capacity.fetch_add(2 * MIB, Relaxed);
+    for at in ROWS..ROWS + 8 {
+        let put = RowWrite { key: row_of(RowKind::Key, at), value: Some("new".into()) };
+        engine.write([put].into_iter().collect()).expect("there is space");
+    }
+    *lock(&engine.0.faults.hook) = Some(Box::new(|| Err(disk_full())));
+    assert!(matches!(store.compact(), Err(StoreError::DiskFull(_))));
+    assert!(run_merges(&store) == 0 && has_reserve(&store));
+}
