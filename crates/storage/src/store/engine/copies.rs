@@ -29,7 +29,9 @@ impl Load {
         let (batches, received) = sync_channel::<WriteBatch>(0);
         let shared = Arc::clone(&engine);
         let write = move || {
-            let mut output = Output::new(&shared, shared.space().floor());
+            let mut output = Output::new(&shared, shared.space().floor_of_copy());
+            // A node with a low disk takes only copies that replace one of its replicas.
+            output.frees_space = true;
             received
                 .iter()
                 .flat_map(|batch| batch.writes())

@@ -17,9 +17,15 @@ pub(super) struct Space {
 }
 
 impl Space {
-    /// Merges and copies leave this much to the log and to checkpoints.
+    /// Merges leave this much to the log and to checkpoints.
     pub(super) fn floor(self) -> u64 {
         (64 * MIB).min(self.total / 32)
+    }
+
+    /// What a copy that begins now leaves. On a full disk that is less than the floor, because a
+    /// replica that lags learns of the deletes only from a copy.
+    pub(super) fn floor_of_copy(self) -> u64 {
+        (self.usable / 4).max(2 * MIB).min(self.floor())
     }
 
     /// Slightly more than a node needs to accept puts.

@@ -122,3 +122,19 @@ fn failed_merge_does_not_get_the_reserve_without_garbage() {
     assert!(matches!(store.compact(), Err(StoreError::DiskFull(_))));
     assert!(run_merges(&store) == 0 && has_reserve(&store));
 }
+
+#[test]
+fn copy_that_fits_is_taken_below_the_floor() {
+    for (rows, fits) in [(1_500, true), (ROWS, false)] {
+        let (_directory, store) = on_full_disk(MIB, 0..0);
+        let engine = &store.engine().0;
+        engine.faults.other_bytes.store(1 << 30, Relaxed);
+        engine.faults.capacity.fetch_add((1 << 30) + 16 * MIB, Relaxed);
+        assert!(engine.space().free < engine.space().floor());
+        let put = |at| RowWrite { key: key_of(1, at), value: Some(vec![7; 4_000].into()) };
+        let mut load = store.begin_load().expect("a thread");
+        let added = load.add((0..rows).map(put).collect());
+        assert_eq!(added.and_then(|()| store.finish_load(load)).is_ok(), fits, "{rows} rows");
+        assert!(engine.space().free >= 4 * MIB);
+    }
+}
