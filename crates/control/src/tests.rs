@@ -1,9 +1,11 @@
 //! Tests of the control state and its rows.
 
 use super::*;
+use crate::verdicts::VerdictChange;
 use bytes::Bytes;
 use flotilla_protocol::report::GroupReport;
 use flotilla_protocol::request::{Formats, NodeProfile};
+use flotilla_protocol::verdict::{Finding, Symptom};
 use flotilla_types::{
     ClusterId, GroupId, IdMap, IdSet, Membership, NodeId, ReplicaId, ReplicaKey, Role, ShardId,
     Slots, Term,
@@ -247,8 +249,8 @@ fn spare_copies_stay_while_a_remaining_one_is_unfit() {
             nodes: nodes.iter().map(|node| (*node, NodeHealth::Up)).collect(),
             ..Observed::default()
         };
-        let last_copy = |observed: &Observed| {
-            let commands = plan(&state, observed, &PlanLimits::default());
+        let last_copy = |state: &ControlState, observed: &Observed| {
+            let commands = plan(state, observed, &PlanLimits::default());
             commands.into_iter().find_map(|command| match command {
                 ControlCommand::SetGroup { voters, learners, .. }
                     if voters.len() + learners.len() == 1 =>
@@ -258,14 +260,18 @@ fn spare_copies_stay_while_a_remaining_one_is_unfit() {
                 _ => None,
             })
         };
-        let node = last_copy(&fit).expect("the others are spare");
+        let node = last_copy(&state, &fit).expect("the others are spare");
         for unfit in [
             Observed { unsure: [(GroupId(1), node)].into(), ..fit.clone() },
             Observed { degraded: [node].into(), ..fit.clone() },
             Observed { full: [node].into(), ..fit.clone() },
         ] {
-            assert_eq!(last_copy(&unfit), None);
+            assert_eq!(last_copy(&state, &unfit), None);
         }
+        let (own, others) = Default::default();
+        let finding = Finding { symptom: Symptom::Outages, own, others };
+        state.verdicts.apply(VerdictChange::Give(node, finding), &mut Vec::new());
+        assert_eq!(last_copy(&state, &fit), None);
     }
 }
 

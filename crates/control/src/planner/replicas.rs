@@ -223,8 +223,9 @@ impl Planner<'_> {
             .all(|m| self.observed.is_up(m.node) || !self.is_active(m.node) && !stays(m.node));
         // Spare copies stay while a remaining one may need them, for its repair or as its leader.
         let is_fit = |m: &Member| {
-            let can_lead =
-                !self.observed.degraded.contains(&m.node) && !self.observed.full.contains(&m.node);
+            let can_lead = !self.observed.degraded.contains(&m.node)
+                && !self.state.verdicts.avoids(m.node)
+                && !self.observed.full.contains(&m.node);
             self.observed.is_intact(group, m) && (can_lead || group == GroupId::CONTROL)
         };
         let copies = record.desired().filter(|m| self.is_active(m.node)).count();

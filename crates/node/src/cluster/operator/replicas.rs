@@ -20,8 +20,8 @@ impl Review<'_> {
         }
         if count < present && !may_lower {
             return Err(refusal(format!(
-                "going from {present} replicas to {count} deletes any further copies, and with \
-                 them their failover: confirm with --yes, or with force=true over HTTP"
+                "going from {present} replicas to {count} deletes copies of each shard, so that \
+                 it survives fewer failures: confirm with --yes, or with force=true over HTTP"
             )));
         }
         let changed = ControlState { replicas_desired: count, ..self.cx.control.clone() };
@@ -59,7 +59,7 @@ impl Review<'_> {
                 ));
             } else if self.observed.full.contains(&node) {
                 warnings.push(format!("shards may wait for {name}, whose disk is full: add space"));
-            } else if self.observed.degraded.contains(&node) {
+            } else if self.observed.degraded.contains(&node) || control.verdicts.avoids(node) {
                 warnings.push(format!("shards may wait for {name}, which is slow"));
             }
         }
