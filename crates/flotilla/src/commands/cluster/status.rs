@@ -100,7 +100,10 @@ fn text(status: &ClusterStatus, databases: &[DatabaseStatus]) -> String {
         ));
     }
     lines.extend(super::prefer_leaders::summary(status));
-    lines.extend(status.upgrade.as_ref().map(|upgrade| upgrade_line(upgrade, status)));
+    if let Some(upgrade) = &status.upgrade {
+        lines.push(upgrade_line(upgrade));
+        lines.extend(removal_lines(upgrade, status));
+    }
     if status.continuous_backup.is_none() {
         lines.extend(status.last_backup_ms.map(backup_line));
     }
@@ -164,22 +167,13 @@ fn age(point_ms: u64) -> String {
     format!("{} ago", HumanDuration(age))
 }
 
-fn upgrade_line(upgrade: &UpgradeStatus, status: &ClusterStatus) -> String {
+fn upgrade_line(upgrade: &UpgradeStatus) -> String {
     match upgrade
         .earlier_release_until_ms
         .map(|until| Duration::from_millis(until).saturating_sub(now()))
     {
         _ if !upgrade.waits_for.is_empty() => {
-            let mut line = format!("the upgrade waits for {}", upgrade.waits_for.join(", "));
-            for node in status.members().filter(|node| node.state == "down" && node.replicas == 0) {
-                if upgrade.waits_for.contains(&node.name) {
-                    line += &format!(
-                        "\n- {0} is down without replicas: `flotilla cluster remove {0} --force`",
-                        node.name
-                    );
-                }
-            }
-            line
+            format!("the upgrade waits for {}", upgrade.waits_for.join(", "))
         }
         Some(left) => format!(
             "nodes can return to the earlier release for {}: end the upgrade now with `flotilla \
@@ -190,6 +184,16 @@ fn upgrade_line(upgrade: &UpgradeStatus, status: &ClusterStatus) -> String {
                  finish-upgrade`"
             .to_owned(),
     }
+}
+
+/// The dead members that hold up the upgrade, and how to remove each.
+fn removal_lines(upgrade: &UpgradeStatus, status: &ClusterStatus) -> Vec<String> {
+    let dead = status.members().filter(|node| node.state == "down" && node.replicas == 0);
+    let names = dead.map(|node| &node.name).filter(|name| upgrade.waits_for.contains(name));
+    let line = |name| {
+        format!("- {name} is down without replicas: `flotilla cluster remove {name} --force`")
+    };
+    names.map(line).collect()
 }
 
 /// The moves that have sent the most bytes.
@@ -290,7 +294,7 @@ mod tests {
         .expect("the response of the contract");
         let mut replaced = status.clone();
         (replaced.nodes[1].state, replaced.nodes[1].replicas) = ("down".into(), 0);
-        let advice = "`flotilla cluster remove n2 --force`";
+        let advice = "\n- n2 is down without replicas: `flotilla cluster remove n2 --force`\n";
         assert!(text(&replaced, &[]).contains(advice) && !text(&status, &[]).contains(advice));
         let text = text(&status, &[]);
         assert!(

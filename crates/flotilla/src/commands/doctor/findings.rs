@@ -122,7 +122,8 @@ fn few_copies(facts: &Facts) -> Option<Finding> {
 
 fn critical_zone(zone: &str) -> Finding {
     let text = format!("the loss of zone {zone} would stop shards or the control group");
-    let fix = "use at least three replicas and three zones, and let rebalancing spread them";
+    let fix = "each zone must have less than half of a shard's replicas: start the nodes that are \
+               down, add nodes in other zones, or use `flotilla cluster set-replicas 3`";
     Finding { check: "zones", text, fix: Some(fix.to_owned()) }
 }
 
