@@ -112,6 +112,7 @@ impl Context<'_> {
         let mut bytes = 0;
         let read_space = request.reply_space.filter(|_| request.is_read_only());
         let mut begins_unit = !request.units.is_empty();
+        let mut unit_start = 0;
         for (at, invocation) in request.commands.iter().enumerate() {
             self.is_own_unit = begins_unit && request.ends_unit(at);
             self.has_command_written = false;
@@ -132,17 +133,16 @@ impl Context<'_> {
             if read_space.is_some_and(|space| bytes > space as usize) {
                 return Err(Stop::NeedsSpace(bytes as u32));
             }
+            values.push(value);
             begins_unit = request.ends_unit(at);
             if begins_unit {
                 self.overlay.end_unit(self.limits().new_bytes_max)?;
+                self.overlay.note_replies_of_unit(values[unit_start..].iter().any(may_have_data));
+                unit_start = values.len();
             }
-            values.push(value);
             self.now_micros += 1;
         }
         self.overlay.add_reply(bytes + self.notes.len() * LOG_BYTES_MAX);
-        if values.iter().any(may_have_data) {
-            self.overlay.note_returned_data();
-        }
         let has_written = self.has_own_writes && self.overlay.has_written();
         let notes = std::mem::take(&mut self.notes);
         let reply = CallReply::Done(Answer { values, has_written, version: None, notes });

@@ -27,6 +27,8 @@ pub struct Commit {
     pub adds_data: bool,
     /// Whether the first write of one of their commands does that.
     pub(super) adds_first: bool,
+    /// Whether one of them is a pipeline, whose commands could also run one by one.
+    pub(super) has_units: bool,
     /// An upper bound on the bytes that they add.
     pub(super) growth: isize,
     /// Whether their replies may have the only copy of data that they remove or replace.
@@ -94,7 +96,11 @@ impl Commit {
     pub(super) fn add_result(&mut self, entry: Entry, operation: Option<usize>) {
         let Some(writer) = entry.writer else { return };
         let Entry { key, row, base, .. } = entry;
-        self.growth += bytes_of(row.as_ref()) - bytes_of(base.row());
+        // Keys do not count, so that a rename adds nothing. But in a pipeline, one pop would then
+        // pay for hundreds of new keys. Even an empty value counts.
+        let key_bytes = if self.has_units { key.as_bytes().len() } else { 1 };
+        let bytes_of = |row: Option<&Row>| row.map_or(0, |row| key_bytes + row.value.len());
+        self.growth += bytes_of(row.as_ref()) as isize - bytes_of(base.row()) as isize;
         if base.row().is_none() && row.is_none() && !key.space().is_internal() {
             self.transient.push(key.clone());
         }
@@ -111,9 +117,4 @@ impl Commit {
     pub(super) fn push(&mut self, key: &Key, change: Change) {
         self.transaction.then.push(Operation::Write(Mutation::new(key.clone(), change)));
     }
-}
-
-/// Without the key, so that a rename adds nothing. Even an empty value counts.
-fn bytes_of(row: Option<&Row>) -> isize {
-    row.map_or(0, |row| 1 + row.value.len() as isize)
 }

@@ -14,6 +14,7 @@ pub(super) struct Load {
     pub(super) adds_data: bool,
     pub(super) adds_first: bool,
     pub(super) takes_data: bool,
+    pub(super) has_units: bool,
     /// Whether it has taken an unknown key for absent, or an absent watched key for unwritten.
     pub(super) has_guessed: bool,
     /// Whether it has run before.
@@ -49,6 +50,7 @@ impl Groups {
             sum.adds_data |= other.adds_data;
             sum.adds_first |= other.adds_first;
             sum.takes_data |= other.takes_data;
+            sum.has_units |= other.has_units;
             sum.has_guessed |= other.has_guessed;
             sum.is_repeated |= other.is_repeated;
             has_sure_group |= other.is_repeated && !other.has_guessed;

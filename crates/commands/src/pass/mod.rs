@@ -209,6 +209,7 @@ impl<'a> Pass<'a> {
             adds_data: self.overlay.usage().adds_data,
             adds_first: self.overlay.usage().adds_first,
             takes_data: self.overlay.usage().takes_data || self.overlay.usage().replaces_data,
+            has_units: !attempt.request.units.is_empty(),
             has_guessed: !attempt.request.absent_since.is_empty()
                 || touched.clone().any(|entry| matches!(entry.base, Base::Guessed)),
             is_repeated: attempt.is_repeated,
@@ -226,6 +227,7 @@ impl<'a> Pass<'a> {
             adds_data: load.adds_data,
             adds_first: load.adds_first,
             takes_data: load.takes_data,
+            has_units: load.has_units,
             ..Commit::default()
         };
         let mut commits: Vec<Commit> = loads.iter().map(empty).collect();

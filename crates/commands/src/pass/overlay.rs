@@ -321,9 +321,10 @@ impl Overlay {
         self.usage.takes_data |= is_pop;
     }
 
-    /// The reply has strings, which may be the removed ones.
-    pub(crate) fn note_returned_data(&mut self) {
-        self.usage.takes_data |= self.usage.removes_data;
+    /// Strings in the replies of a unit may be those that it has removed. What other commands of a
+    /// pipeline return does not count.
+    pub(crate) fn note_replies_of_unit(&mut self, have_strings: bool) {
+        self.usage.takes_data |= std::mem::take(&mut self.usage.removes_data) && have_strings;
     }
 
     pub(crate) fn emit(&mut self, id: EntryId, value: Bytes) {

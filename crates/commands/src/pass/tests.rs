@@ -303,3 +303,27 @@ fn deadline_stays_absolute_while_the_time_of_the_node_is_unknown() {
     let deadlines = commits[0].transaction.mutations().map(|mutation| mutation.deadline());
     assert_eq!(deadlines.collect::<Vec<_>>(), [Some(deadline)]);
 }
+
+#[test]
+fn only_the_reply_of_the_same_unit_takes_what_a_call_removes() {
+    let mut store = MemoryStore::default();
+    store.run("MSET a 1 b 2");
+    for (units, takes_data) in [(vec![0, 1], false), (vec![0, 0], true), (vec![], true)] {
+        for text in ["DEL a; GET b", "GET b; DEL a"] {
+            let call = CallRequest { units: units.clone(), ..request(&store, text) };
+            let commits = run_pass(&store, &[call], 0).1.commits;
+            assert_eq!(commits[0].takes_data, takes_data, "{text} as {units:?}");
+        }
+    }
+}
+
+#[test]
+fn pop_in_a_pipeline_pays_for_no_long_keys_at_a_quota() {
+    let mut store = MemoryStore::default();
+    store.run(&format!("RPUSH jobs {} next", "x".repeat(50)));
+    for (key_bytes, drains) in [(10, true), (100, false)] {
+        let text = format!("LPOP jobs; SET {} 1", "k".repeat(key_bytes));
+        let call = CallRequest { units: vec![0, 1], ..request(&store, &text) };
+        assert_eq!(run_pass(&store, &[call], 0).1.commits[0].drains(), drains, "{key_bytes}");
+    }
+}
