@@ -1,7 +1,11 @@
 //! Why a request failed, and whether it may have had an effect.
 
+use crate::databases::WaitCause;
 use borsh::{BorshDeserialize, BorshSerialize};
-use flotilla_types::{GroupId, NodeId, Outcome};
+use flotilla_types::{GroupId, NodeId, Outcome, Space};
+
+/// Begins the detail of [`Failure::cache_is_slowed`]. Between nodes, only this text identifies it.
+const SLOWED_CACHE: &str = "writes to database ";
 
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Failure {
@@ -134,6 +138,10 @@ impl Failure {
         matches!(self.cause(), Some(Cause::UnreadReplies | Cause::FullLink))
     }
 
+    pub fn is_of_slowed_cache(&self) -> bool {
+        self.reason == FailureReason::Overloaded && self.detail.starts_with(SLOWED_CACHE)
+    }
+
     pub fn is_moved(&self) -> bool {
         matches!(self.reason, FailureReason::Moved(_))
     }
@@ -148,6 +156,16 @@ impl Failure {
 
     pub fn executor_is_full() -> Failure {
         Failure::not_applied(FailureReason::Overloaded, Cause::FullExecutor.detail())
+    }
+
+    /// A write to a cache has waited in vain.
+    pub fn cache_is_slowed(database: Space, cause: Option<WaitCause>) -> Failure {
+        let detail = format!(
+            "{SLOWED_CACHE}{} wait for {}: try again, or see `flotilla db list`",
+            database.number(),
+            cause.map_or("space or for a backup", WaitCause::describe)
+        );
+        Failure::not_applied(FailureReason::Overloaded, detail)
     }
 
     pub fn unsent() -> Failure {

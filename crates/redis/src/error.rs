@@ -48,7 +48,12 @@ impl BatchError {
         let BatchError::Failed(Failure { reason, outcome, .. }) = self else {
             return self.is_refusal();
         };
-        self.is_refusal() || (*reason, *outcome) == (FailureReason::Overloaded, Outcome::NotApplied)
+        let is_overload = (*reason, *outcome) == (FailureReason::Overloaded, Outcome::NotApplied);
+        (self.is_refusal() || is_overload) && !self.is_of_slowed_cache()
+    }
+
+    pub(crate) fn is_of_slowed_cache(&self) -> bool {
+        matches!(self, BatchError::Failed(failure) if failure.is_of_slowed_cache())
     }
 
     pub(crate) fn is_disk_full(&self) -> bool {
@@ -63,6 +68,10 @@ impl BatchError {
             _ if count == 1 => false,
             // An executor that ran out of time would need as long again for each command.
             BatchError::Refused(error) => ErrorKind::of(error) != Some(ErrorKind::TryAgain),
+            // A slowed cache admits small writes sooner than large ones, which it may never admit.
+            BatchError::Failed(failure) if failure.is_of_slowed_cache() => {
+                failure.outcome == Outcome::NotApplied
+            }
             BatchError::Failed(Failure { reason, outcome, .. }) => {
                 *outcome == Outcome::NotApplied
                     && matches!(
@@ -90,6 +99,8 @@ mod tests {
             (refused("TRYAGAIN no time"), false, false),
             (Failure::not_applied(TooLarge, "").into(), false, true),
             (Failure::not_applied(DiskFull, "").into(), false, true),
+            (Failure::cache_is_slowed(flotilla_types::Space::DEFAULT, None).into(), false, true),
+            (Failure::executor_is_full().into(), false, false),
             (Failure::not_applied(Locked, "").into(), false, false),
             (Failure::unknown(DiskFull, "").into(), false, false),
         ] {

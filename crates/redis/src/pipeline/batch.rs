@@ -253,11 +253,12 @@ impl Batch<'_> {
     }
 }
 
-/// Gives the members of a batch their replies. Those that may succeed in a smaller one stay open.
+/// Gives the members of a batch their replies. Unless the result is final, those that may succeed in
+/// a smaller batch stay open.
 pub(super) fn answer(
     members: &mut [&mut Member],
     result: Values,
-    is_alone: bool,
+    is_final: bool,
     service: &Service,
 ) {
     let error = match result {
@@ -267,7 +268,7 @@ pub(super) fn answer(
         }
         Err(error) => error,
     };
-    let may_succeed = !is_alone && (error.may_succeed_alone(members.len()) || error.lacks_space());
+    let may_succeed = !is_final && (error.may_succeed_alone(members.len()) || error.lacks_space());
     // Other shards may have space.
     let is_full = error.is_disk_full()
         && members.iter().all(|member| member.shard.is_some() && member.shard == members[0].shard);

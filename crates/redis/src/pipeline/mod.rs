@@ -29,6 +29,7 @@ use flotilla_protocol::keyspace::SlotMap;
 use flotilla_types::{Feature, Operation, Permit, SMALL_BYTES_MAX, Transaction};
 use gets::Gets;
 use member::Member;
+use std::cell::Cell;
 use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -176,12 +177,14 @@ impl<'a> Pipeline<'a> {
     ) -> Result<(), TransportError> {
         let service = self.service;
         let empty_call = session.call_of(Vec::new());
+        let has_waited_in_vain = &Cell::new(false);
         let mut start = 0;
         for end in order::section_ends(&self.members) {
             let keeps_order = order::keeps_order(&self.members[start..end]);
             // Before sessions, a call cannot be given a space.
-            let mut stride =
-                if service.node.allows(Feature::Sessions) { Stride::ALL } else { Stride::FEW };
+            let first_stride =
+                || if service.node.allows(Feature::Sessions) { Stride::ALL } else { Stride::FEW };
+            let mut stride = first_stride();
             let mut held = None;
             while start < end {
                 let rest = &mut self.members[start..end];
@@ -198,12 +201,17 @@ impl<'a> Pipeline<'a> {
                 let space = service.step_space().saturating_sub(held_bytes);
                 let count = if space > SMALL_BYTES_MAX { stride.count } else { 1 };
                 session.tools.begin(&rest[0].last.words);
-                let step = Step { keeps_order, space, empty_call: &empty_call, session };
+                let had_waited = has_waited_in_vain.get();
+                let empty_call = &empty_call;
+                let step = Step { keeps_order, space, empty_call, has_waited_in_vain, session };
                 let progress = session
                     .presence
                     .poll_during(pin!(step.run(rest, count, &mut self.gets)), transport)
                     .await;
                 stride.adapt(&progress, service.reply_share().min(space));
+                if has_waited_in_vain.get() && !had_waited {
+                    stride = first_stride();
+                }
 
                 let ready = rest.iter().take_while(|member| !member.is_open()).count();
                 let accepted = append(&mut rest[..ready], session, transport.replies());

@@ -6,10 +6,12 @@ use super::member::Member;
 use super::order::{self, Lane};
 use super::stride::Progress;
 use crate::Session;
+use crate::error::BatchError;
 use flotilla_api::redis::Value;
 use flotilla_commands::{CallRequest, unshare};
 use flotilla_types::{Permit, SMALL_BYTES_MAX};
 use futures_util::future::{join, join_all};
+use std::cell::Cell;
 
 pub(super) struct Step<'a> {
     /// See [`order::keeps_order`].
@@ -18,6 +20,9 @@ pub(super) struct Step<'a> {
     pub(super) space: usize,
     /// A call of the connection, without commands.
     pub(super) empty_call: &'a CallRequest,
+    /// Whether a slowed cache has refused a single member of the pipeline. Each refusal takes
+    /// seconds, so the others then get theirs together.
+    pub(super) has_waited_in_vain: &'a Cell<bool>,
     pub(super) session: &'a Session<'a>,
 }
 
@@ -105,6 +110,11 @@ impl Step<'_> {
     async fn run_batch(&self, members: &mut [&mut Member], space: Option<usize>) {
         let Step { empty_call, session, .. } = *self;
         let result = Batch { members, space, empty_call, session }.run().await;
-        batch::answer(members, result, space.is_none(), session.service);
+        let mut is_final = space.is_none();
+        if result.as_ref().is_err_and(BatchError::is_of_slowed_cache) {
+            self.has_waited_in_vain.update(|has| has || members.len() == 1);
+            is_final |= self.has_waited_in_vain.get();
+        }
+        batch::answer(members, result, is_final, session.service);
     }
 }

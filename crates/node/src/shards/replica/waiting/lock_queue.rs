@@ -243,14 +243,7 @@ impl Obstacle<'_> {
                 let detail = "writes are slowed until a new replica has caught up: try again";
                 return Failure::not_applied(FailureReason::Overloaded, detail);
             }
-            Obstacle::Limit(database, cause) => {
-                let detail = format!(
-                    "writes to database {} wait for {}: try again, or see `flotilla db list`",
-                    database.number(),
-                    cause.map_or("space or for a backup", WaitCause::describe)
-                );
-                return Failure::not_applied(FailureReason::Overloaded, detail);
-            }
+            Obstacle::Limit(database, cause) => return Failure::cache_is_slowed(*database, *cause),
             Obstacle::OldClock => {
                 let detail = "the shard's leader has not caught up with the time: try again";
                 return Failure::not_applied(FailureReason::NoQuorum, detail);
