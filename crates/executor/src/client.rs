@@ -12,7 +12,7 @@ use std::time::Duration;
 
 /// A script needs over 6 s of CPU time to reach its limit, and a busy machine takes longer. The
 /// queue for a locked key must outlast a slow leader (decision 98).
-const LONG_TIMEOUT: Duration = Duration::from_secs(20);
+pub const LONG_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Sends the call at once, not when the future is polled.
 pub fn call(

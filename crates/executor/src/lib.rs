@@ -31,7 +31,9 @@ mod scheduler;
 mod stats;
 mod sweeper;
 
-pub use client::{call, call_within, reply_of, request_of, timeout_of, write_timeout};
+pub use client::{
+    LONG_TIMEOUT, call, call_within, reply_of, request_of, timeout_of, write_timeout,
+};
 pub use fetch::first_rows;
 pub use flotilla_commands::NoReplicas;
 pub use host::{Host, Options};

@@ -2,6 +2,7 @@
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use flotilla_types::Instant;
+use std::time::Duration;
 
 const SPREAD_NANOS: u64 = 4096;
 
@@ -16,6 +17,13 @@ pub struct Age(pub u64);
 #[derive(Debug, Default)]
 pub struct AgeClock {
     offset: u64,
+}
+
+impl Age {
+    /// The result is less old if the clock has not run for that long, so that ages stay distinct.
+    pub fn older_by(self, time: Duration) -> Age {
+        Age(self.0 - (time.as_nanos() as u64).min(self.0 / 2))
+    }
 }
 
 impl AgeClock {

@@ -76,6 +76,8 @@ pub struct CallJob {
     pub body: Bytes,
     /// At this time, the node answers that the outcome is unknown.
     pub expires: Instant,
+    /// What the links to other nodes may add to a commit and its reply.
+    pub link_time: Duration,
     /// The commit must contain it, with the reply.
     pub ticket: Option<WriteTicket>,
     /// For a client of another node, it shows only what that node has reported.

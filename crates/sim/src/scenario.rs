@@ -124,9 +124,6 @@ pub struct Scenario {
     pub link: Latency,
     /// Added to each round trip between two nodes.
     pub round_trip: Duration,
-    /// A known fault: on the longest links, a few Redis commands that share keys can time out.
-    /// Delete this field with that fault.
-    pub may_refuse_busy_keys: bool,
     /// While faults last, executors get wrong ages and homes.
     pub has_random_hints: bool,
     /// Larger messages have a separate stream, so that small ones can overtake them.
@@ -187,7 +184,6 @@ impl Scenario {
             fault_time: Duration::from_secs(rng.between(60, 75)),
             link: Latency { min_us: rng.between(20, 500), max_us: rng.between(600, 10_000) },
             round_trip: Duration::ZERO,
-            may_refuse_busy_keys: true,
             has_random_hints: seed % 5 == 2 && family != Family::Networks,
             small_bytes_max: 1 << rng.between(8, 13),
             disk: Latency { min_us: rng.between(20, 300), max_us: rng.between(400, 12_000) },

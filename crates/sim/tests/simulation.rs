@@ -7,7 +7,6 @@ use flotilla_sim::checkers::{self, is_found};
 use flotilla_sim::coverage::Coverage;
 use flotilla_sim::scenario::{Family, Scenario};
 use flotilla_sim::trace::Lines;
-use flotilla_sim::world::World;
 use flotilla_types::PlantedFault;
 use std::collections::BTreeSet;
 
@@ -99,19 +98,6 @@ fn scripts_and_executors_repeat_their_trace() {
     let calls = Variant { family: Some(Family::Calls), ..Variant::default() };
     let [first, second] = [(); 2].map(|()| pass(0, calls));
     assert_eq!((first.trace, first.events), (second.trace, second.events));
-}
-
-/// Once this passes, `Scenario::may_refuse_busy_keys` must go, so that all seeds check it.
-#[test]
-#[ignore = "with round trips of 500 ms, the queue for a key that many calls read outlasts them"]
-fn known_fault_commands_on_busy_keys_succeed_on_long_links() {
-    let scenarios = (0..).map(|seed| (seed, Scenario::draw(seed, None, Some(Family::Networks))));
-    for (seed, scenario) in
-        scenarios.filter(|(_, drawn)| drawn.round_trip.as_millis() >= 500).take(60)
-    {
-        let strict = Scenario { may_refuse_busy_keys: false, ..scenario };
-        assert_eq!(World::new(seed, strict, Lines::Dropped).run(), None, "seed {seed}");
-    }
 }
 
 fn pass(seed: u64, variant: Variant) -> Outcome {

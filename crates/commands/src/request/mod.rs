@@ -69,6 +69,8 @@ pub struct Hints {
     pub home_until: Option<Timestamp>,
     /// Its commands have lost their try as a transaction.
     pub has_lost: bool,
+    /// An earlier attempt has waited so long in vain. The call stays ahead of newer work.
+    pub overdue_ms: u16,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -106,9 +106,12 @@ fn call_that_returns_a_job_has_its_own_format() {
 #[test]
 fn hints_keep_their_encoding() {
     let plain = CallRequest::new(Caller::admin(), Space::DEFAULT, Protocol::Resp2, Vec::new());
-    let hints = Hints { home_until: Some(Timestamp(2)), has_lost: true };
+    let hints = Hints { home_until: Some(Timestamp(2)), has_lost: true, overdue_ms: 3 };
     let hinted = CallRequest { hints, ..plain.clone() };
-    assert_eq!(hinted.encode(), [&b"\x07\x01\x02\0\0\0\0\0\0\0\x01"[..], &plain.encode()].concat());
+    assert_eq!(
+        hinted.encode(),
+        [&b"\x07\x01\x02\0\0\0\0\0\0\0\x01\x03\0"[..], &plain.encode()].concat()
+    );
     assert_eq!(CallRequest::decode(hinted.encode()), Ok(hinted));
     let note = Note::Home { key: Key::new("h").unwrap(), until: Timestamp(2), positions: vec![3] };
     assert_eq!(borsh::to_vec(&note).unwrap(), b"\x02\x01\0\0\0h\x02\0\0\0\0\0\0\0\x01\0\0\0\x03");

@@ -18,6 +18,8 @@ const KEY_QUEUE_BYTES: usize = 256;
 /// A call waits for this many of its declared, first and last keys. Only checks decide, so
 /// the others need no queue.
 pub(super) const QUEUED_KEYS_MAX: usize = 1024;
+/// Even without a distance, a commit may need this long.
+const COMMIT_TIME_MIN: Duration = Duration::from_millis(200);
 /// A fetch is short if it does not add this many rows, and half of those so far.
 const FETCH_ROWS_MIN: usize = 8;
 /// After this many short fetches, a run waits for its rows. Otherwise the work would be quadratic.
@@ -53,6 +55,8 @@ pub(super) struct PendingCall {
     pub(super) arrived_at: Instant,
     /// No run starts later, so that its commit has time.
     pub(super) last_start: Instant,
+    /// A slow run must end by then. A later commit might leave its outcome unknown.
+    pub(super) last_commit: Instant,
     /// Its requests end here, shortly before the node would answer for it.
     pub(super) deadline: Instant,
     /// Its position in the order of arrival.
@@ -109,6 +113,7 @@ impl PendingCall {
         keys.shrink_to(keys.len().max(4));
 
         let time = job.expires - now;
+        let link_time = job.link_time.min(time / 2);
         PendingCall {
             id: job.id,
             ticket: job.ticket,
@@ -119,7 +124,8 @@ impl PendingCall {
             permit,
             share: None,
             arrived_at: now,
-            last_start: now + time * 8 / 10,
+            last_start: now + (time - link_time.max(time / 5)),
+            last_commit: now + (time * 19 / 20).saturating_sub(COMMIT_TIME_MIN.max(link_time / 2)),
             deadline: now + time * 19 / 20,
             number: 0,
             is_queued: false,
@@ -153,6 +159,12 @@ impl PendingCall {
         2 * size_of::<PendingCall>()
             + job.body.len()
             + (words + words.min(QUEUED_KEYS_MAX)) * size_of::<Key>()
+    }
+
+    /// A call without an age gets this one. The wait of an earlier attempt makes it older.
+    pub(super) fn age_or(&mut self, new_age: Age) -> Age {
+        let overdue = Duration::from_millis(self.request.hints.overdue_ms.into());
+        *self.age.get_or_insert(new_age.older_by(overdue))
     }
 
     /// Takes over the reservation of its group, with its age.

@@ -1,8 +1,9 @@
 //! Decides which calls may run.
 //!
 //! A call waits while one of its keys has a commit in flight, or an earlier call in its queue. All
-//! queues are in the order of arrival, so there is neither deadlock nor starvation. A waiting call
-//! is looked at again only when it becomes the first of a free key.
+//! queues are in one order, so there is neither deadlock nor starvation: first the overdue calls,
+//! which have waited through an earlier attempt, and then the others, each as they have arrived.
+//! A waiting call is looked at again only when it becomes the first of a free key.
 
 use super::PendingCall;
 use flotilla_types::Key;
@@ -10,6 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Calls with further keys of a commit do not wait for it. Their checks fail instead.
 pub(super) const COMMIT_KEYS_MAX: usize = 16_384;
+/// Added to the numbers of all calls but those that have waited through an earlier attempt.
+const BEHIND_OVERDUE_CALLS: u64 = 1 << 63;
 
 #[derive(Default)]
 pub(super) struct Queue {
@@ -33,10 +36,13 @@ struct KeyQueue {
 impl Queue {
     pub(super) fn add(&mut self, mut call: PendingCall) {
         self.last_number += 1;
-        if self.losers.remove(&call.number) || call.request.hints.has_lost {
-            self.losers.insert(self.last_number);
+        // A call that is added again goes to the end.
+        let is_overdue = call.request.hints.overdue_ms > 0 && call.number == 0;
+        let number = self.last_number + if is_overdue { 0 } else { BEHIND_OVERDUE_CALLS };
+        if self.losers.remove(&call.number) || call.request.hints.has_lost || is_overdue {
+            self.losers.insert(number);
         }
-        call.number = self.last_number;
+        call.number = number;
         self.put_back(Box::new(call));
     }
 

@@ -71,7 +71,7 @@ impl Scheduler {
         for mut group in groups_of(calls) {
             if group.iter().any(|call| self.queue.has_lost(call)) {
                 let first = group.remove(0);
-                self.reserve(first, &group);
+                self.reserve(first, &mut group);
             }
             unreserved.append(&mut group);
         }
@@ -81,9 +81,9 @@ impl Scheduler {
     }
 
     /// Until the leaders have answered, later calls wait for the keys as for a commit.
-    pub(super) fn reserve(&mut self, mut first: Box<PendingCall>, others: &[Box<PendingCall>]) {
+    pub(super) fn reserve(&mut self, mut first: Box<PendingCall>, others: &mut [Box<PendingCall>]) {
         self.queue.enter_key_queues(&mut first);
-        let calls = || std::iter::once(&first).chain(others);
+        let calls = || std::iter::once(&first).chain(&*others);
         let mut keys =
             BTreeSet::from_iter(calls().flat_map(|call| call.keys_to_reserve()).cloned());
         keys.retain(self.leader_test());
@@ -103,7 +103,11 @@ impl Scheduler {
         if first.age.is_some() {
             reservation.extend_renewals();
         }
-        let age = *first.age.get_or_insert_with(|| self.ages.new_age(self.host.now(), id));
+        // Each call keeps its age, so the group keeps its place if the first call leaves it.
+        let now = self.host.now();
+        let own = first.age_or(self.ages.new_age(now, id));
+        let ages = others.iter_mut().map(|call| call.age_or(self.ages.new_age(now, 0)));
+        let age = ages.fold(own, Age::min);
         stats::add(&self.stats.reservations, 1);
         self.queue.begin_commit(&keys);
         // Before that, only a timer ends the deadlocks with prepares that wait.

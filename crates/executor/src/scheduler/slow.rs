@@ -22,9 +22,6 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::Waker;
 use std::time::Duration;
 
-/// A run ends this long before the deadline of its call, which leaves no time for a commit.
-const END_MARGIN: Duration = Duration::from_millis(200);
-
 pub(super) struct SlowLane {
     /// By overruns and number. Calls with a reservation go first, because other writers wait.
     waiting: BTreeMap<(u32, u64), Box<PendingCall>>,
@@ -196,7 +193,7 @@ impl Scheduler {
         self.slow.has_thread = true;
         self.slow.is_running = true;
         if self.queue.has_lost(&call) && call.held.is_none() {
-            self.reserve(call, &[]);
+            self.reserve(call, &mut []);
         } else {
             self.begin_slow_run(call);
         }
@@ -226,7 +223,7 @@ impl Scheduler {
             waits: WaitLimits {
                 keys_max: call.waits_max(),
                 page_bytes_max: self.options.fetch_bytes_max,
-                until: host.now() + (call.deadline - host.now()).saturating_sub(END_MARGIN),
+                until: call.last_commit,
             },
         });
         self.slow.running = Some(call);
@@ -241,7 +238,7 @@ impl Scheduler {
         call.cpu_time += run.cpu_time;
         self.slow.thread().pace.end_run(call.id, run.result.is_ok(), self.host.now());
         self.shed_slow_calls(&call, &run.result);
-        if self.host.now() + END_MARGIN >= call.deadline {
+        if self.host.now() >= call.last_commit {
             return self.answer_late(call);
         }
         if !run.fetched.rows.is_empty() {

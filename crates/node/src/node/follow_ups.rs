@@ -36,7 +36,7 @@ impl Node {
                 Request::Call(call) => {
                     let waiter = served.waiter;
                     if let Some(call) = shards.admit_call(served.group, &waiter, call, cx, turn) {
-                        router.calls.begin(Some(served.group), waiter, *call, turn);
+                        router.calls.begin(Some(served.group), waiter, *call, cx, turn);
                     }
                 }
                 _ => shards.serve(served, cx, turn),

@@ -10,6 +10,10 @@ use flotilla_protocol::call::{CallJob, RoutedCall};
 use flotilla_protocol::request::{Failure, FailureReason, Reply};
 use flotilla_types::{GroupId, Instant, Outcome};
 use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// A commit on several shards takes three, and the call with its reply one. Relays double them.
+const COMMIT_ROUND_TRIPS: u32 = 8;
 
 #[derive(Debug, Default)]
 pub(crate) struct Calls {
@@ -37,6 +41,7 @@ impl Calls {
         group: Option<GroupId>,
         waiter: Waiter,
         call: RoutedCall,
+        cx: &Context,
         turn: &mut Turn,
     ) {
         let id = turn.next_number();
@@ -44,7 +49,8 @@ impl Calls {
         let RoutedCall { key, body, has_receipt, may_write, .. } = call;
         let waiter = Waiter { may_write, ..waiter };
         self.running.insert(id, Running { waiter, has_receipt, group, deposed_at: None });
-        turn.effects.calls.push(CallJob { id, key, body, expires, ticket, recipient });
+        let link_time = cx.plus_round_trips(Duration::ZERO, COMMIT_ROUND_TRIPS);
+        turn.effects.calls.push(CallJob { id, key, body, expires, link_time, ticket, recipient });
     }
 
     /// Such a call runs on its client's node, without being routed.
@@ -58,7 +64,7 @@ impl Calls {
         if waiter.dismiss_if_abandoned(cx) {
             return turn.answer(waiter.to, Reply::Failed(Failure::client_left()));
         }
-        self.begin(None, waiter, call, turn);
+        self.begin(None, waiter, call, cx, turn);
     }
 
     pub(crate) fn handle_ended(&mut self, id: u64, reply: Result<Bytes, Failure>, turn: &mut Turn) {

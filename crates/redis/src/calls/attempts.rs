@@ -2,6 +2,7 @@
 
 use crate::requests::MEMORY_WAIT_MAX;
 use flotilla_commands::{CallReply, CallRequest};
+use flotilla_executor::LONG_TIMEOUT;
 use flotilla_protocol::request::{Cause, Failure, FailureReason};
 use flotilla_types::{Instant, Outcome};
 use std::time::Duration;
@@ -30,7 +31,8 @@ pub(super) enum Remedy {
 pub(super) struct Attempts {
     timeout: Duration,
     deadline: Instant,
-    may_reroute: bool,
+    /// A call that did not get its keys is sent only once more.
+    has_met_busy_keys: bool,
     has_added_scripts: bool,
     /// The end of the wait for an executor's memory, once that has begun.
     pause_until: Option<Instant>,
@@ -38,19 +40,27 @@ pub(super) struct Attempts {
 
 impl Attempts {
     /// The deadline leaves time for two attempts that use all of their `timeout`.
-    pub(super) fn new(timeout: Duration, may_reroute: bool, now: Instant) -> Attempts {
+    pub(super) fn new(timeout: Duration, now: Instant) -> Attempts {
         Attempts {
             timeout,
             deadline: now + 2 * timeout,
-            may_reroute,
+            has_met_busy_keys: false,
             has_added_scripts: false,
             pause_until: None,
         }
     }
 
-    /// The time that an attempt gets if it begins now.
+    /// The time that an attempt gets if it begins now. After a long wait, it is probably the last
+    /// one, and may use all that is left.
     pub(super) fn timeout_at(&self, now: Instant) -> Duration {
-        self.deadline.saturating_since(now).clamp(ATTEMPT_TIME_MIN, self.timeout)
+        let time_max = if self.overdue_at(now).is_zero() { self.timeout } else { LONG_TIMEOUT };
+        self.deadline.saturating_since(now).clamp(ATTEMPT_TIME_MIN, time_max)
+    }
+
+    /// How long the earlier attempts have waited. Quick refusals do not count.
+    pub(super) fn overdue_at(&self, now: Instant) -> Duration {
+        let used = 2 * self.timeout - self.deadline.saturating_since(now);
+        if used >= self.timeout / 3 { used } else { Duration::ZERO }
     }
 
     /// `None` if the result is final. `is_return` tells whether the call puts a job back.
@@ -96,8 +106,10 @@ impl Attempts {
             }
             _ => {}
         }
-        if self.may_reroute && failure.reason == FailureReason::Locked {
-            self.may_reroute = false;
+        // A woken client repeats its own tries, unless its timeout or `CLIENT UNBLOCK` has come.
+        let is_woken = call.waited_ms.is_some();
+        if !self.has_met_busy_keys && !is_woken && failure.reason == FailureReason::Locked {
+            self.has_met_busy_keys = true;
             self.pause_until = None;
             return Some(Remedy::DropRoute);
         }
@@ -122,7 +134,7 @@ mod tests {
         seconds: [u64; N],
     ) -> [Option<Remedy>; N] {
         let call = CallRequest::new(Caller::admin(), Space::DEFAULT, Protocol::Resp2, Vec::new());
-        let mut attempts = Attempts::new(TIMEOUT, true, Instant::ZERO);
+        let mut attempts = Attempts::new(TIMEOUT, Instant::ZERO);
         seconds.map(|at| {
             attempts.remedy(result, &call, || true, Instant::ZERO + Duration::from_secs(at))
         })
@@ -140,6 +152,15 @@ mod tests {
     }
 
     #[test]
+    fn try_of_a_woken_client_is_left_to_its_waiter() {
+        let call = CallRequest::new(Caller::admin(), Space::DEFAULT, Protocol::Resp2, Vec::new());
+        let woken = CallRequest { waited_ms: Some(5), ..call };
+        let locked = Err(Failure::not_applied(FailureReason::Locked, ""));
+        let mut attempts = Attempts::new(TIMEOUT, Instant::ZERO);
+        assert_eq!(attempts.remedy(&locked, &woken, || false, Instant::ZERO), None);
+    }
+
+    #[test]
     fn each_remedy_ends() {
         let pause = Some(Remedy::Pause(FULL_EXECUTOR_PAUSE));
         assert_eq!(remedies(&Err(Failure::executor_is_full()), [0, 4, 5]), [pause, pause, None]);
@@ -150,7 +171,9 @@ mod tests {
             remedies(&Ok(CallReply::NeedsSpace(400)), [0, 19, 20]),
             [reserve, reserve, None]
         );
-        let attempts = Attempts::new(TIMEOUT, true, Instant::ZERO);
+        let attempts = Attempts::new(TIMEOUT, Instant::ZERO);
         assert_eq!(attempts.timeout_at(Instant::ZERO + TIMEOUT * 3 / 2), TIMEOUT / 2);
+        assert_eq!(attempts.timeout_at(Instant::ZERO + TIMEOUT / 2), TIMEOUT * 3 / 2);
+        assert_eq!(attempts.timeout_at(Instant::ZERO + TIMEOUT / 10), TIMEOUT);
     }
 }

@@ -93,7 +93,7 @@ pub(crate) async fn send(
         service.choose_home(request);
     }
     let recipient = presence.recipient_of(request);
-    let mut attempts = Attempts::new(timeout_of(node, request), may_reroute, node.now());
+    let mut attempts = Attempts::new(timeout_of(node, request), node.now());
     let mut space = LARGE_CALL_BYTES + request.commands.len() * SHORT_REPLY_BYTES;
     let mut promise = None;
     let result = loop {
@@ -129,6 +129,10 @@ pub(crate) async fn send(
                 if let Err(failure) = &result {
                     service.note_refusal_of_route(request, failure);
                     request.was_held_up |= *failure == Failure::interrupted();
+                }
+                if node.allows(Feature::Ages) {
+                    let overdue = attempts.overdue_at(node.now()).as_millis();
+                    request.hints.overdue_ms = overdue.try_into().unwrap_or(u16::MAX);
                 }
                 (request.route, running) = (None, None)
             }

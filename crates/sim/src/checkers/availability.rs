@@ -24,7 +24,8 @@ const SETTLE_TIME: Duration = Duration::from_secs(5);
 const ELECTION_ROUND_TRIPS: u32 = 4;
 /// Longer than any Redis command may take, with all its attempts.
 const REPLY_TIME_MAX: Duration = Duration::from_secs(60);
-/// On such links, `Scenario::may_refuse_busy_keys` applies.
+/// On such links, a key gets so few commits that the clients can overload it. The commands on that
+/// key may then be refused, but only as not applied.
 const LONG_ROUND_TRIP_MIN: Duration = Duration::from_millis(500);
 const STEP: Duration = Duration::from_millis(100);
 
@@ -93,7 +94,7 @@ impl World {
 
     fn check_commands(&mut self) {
         for (host, sent, command) in std::mem::take(&mut self.availability.commands) {
-            let is_excused = self.scenario.may_refuse_busy_keys
+            let is_excused = command.error().is_some_and(|error| error.starts_with("TRYAGAIN"))
                 && command.is_contended()
                 && self.hosts.iter().any(|host| {
                     self.scenario.round_trip + host.sickness.distance >= LONG_ROUND_TRIP_MIN

@@ -193,6 +193,46 @@ fn late_call_is_not_applied() {
 }
 
 #[test]
+fn no_commit_begins_that_long_links_could_not_finish() {
+    let mut rig = Rig::new();
+    rig.submit("INCR a");
+    rig.poll();
+    rig.link_time = Duration::from_secs(4);
+    let late = rig.submit("INCR a");
+    rig.advance(6100);
+    assert_eq!(rig.failure(late).outcome, Outcome::NotApplied);
+}
+
+#[test]
+fn slow_run_leaves_its_commit_the_time_of_long_links() {
+    for (link_seconds, commits) in [(0, true), (4, false)] {
+        let mut rig = Rig::with(|options| options.quick_bytes_max = 1);
+        rig.link_time = Duration::from_secs(link_seconds);
+        rig.state().slow_run_wait = Duration::from_secs(8);
+        let id = rig.submit("INCR a");
+        for _ in 0..100 {
+            rig.settle();
+            rig.advance(100);
+        }
+        let outcome = rig.reply(id).expect("it has ended").err().map(|failure| failure.outcome);
+        assert_eq!(outcome, (!commits).then_some(Outcome::NotApplied));
+    }
+}
+
+#[test]
+fn overdue_call_stays_ahead_of_newer_ones() {
+    let mut rig = Rig::new();
+    rig.submit("INCR a");
+    rig.poll();
+    let ids = [0, 8000, 0, 8000].map(|ms| {
+        let mut call = request("INCR a");
+        call.hints.overdue_ms = ms;
+        rig.submit_body(call.encode())
+    });
+    assert_eq!(ids.map(|id| rig.value(id)), [4, 2, 5, 3].map(Integer));
+}
+
+#[test]
 fn calls_beyond_the_limits_are_refused() {
     let mut rig = Rig::with(|options| options.waiting_bytes_max = 1);
     let ids = [rig.submit("INCR a"), rig.submit("INCR a")];

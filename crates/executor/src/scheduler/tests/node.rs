@@ -90,6 +90,7 @@ pub(super) struct Rig {
     pub(super) node: Node,
     pub(super) stats: Arc<Stats>,
     pub(super) limits: CallLimits,
+    pub(super) link_time: Duration,
     executor: Executor,
     running: Pending<()>,
 }
@@ -127,7 +128,14 @@ impl Rig {
         let node = Node::default();
         let stats = Arc::<Stats>::default();
         let executor = Executor::new(Rc::new(node.clone()), options, stats.clone());
-        Rig { node, stats, limits: options.limits, running: Box::pin(executor.run()), executor }
+        Rig {
+            node,
+            stats,
+            limits: options.limits,
+            link_time: Duration::ZERO,
+            running: Box::pin(executor.run()),
+            executor,
+        }
     }
 
     pub(super) fn state(&self) -> std::cell::RefMut<'_, State> {
@@ -151,6 +159,7 @@ impl Rig {
             body,
             ticket,
             expires: self.state().now + TIMEOUT,
+            link_time: self.link_time,
         });
         id
     }
@@ -160,7 +169,15 @@ impl Rig {
         let client = Arc::default();
         let recipient = Some(Recipient::Client(Arc::clone(&client)));
         let (body, expires) = (request(text).encode(), self.state().now + TIMEOUT);
-        self.executor.submit(CallJob { id, key: None, recipient, body, ticket: None, expires });
+        self.executor.submit(CallJob {
+            id,
+            key: None,
+            recipient,
+            body,
+            ticket: None,
+            expires,
+            link_time: self.link_time,
+        });
         (id, client)
     }
 
@@ -189,6 +206,7 @@ impl Rig {
                     body: call.body,
                     ticket: None,
                     expires: state.now + TIMEOUT,
+                    link_time: self.link_time,
                 });
             } else if state.is_stuck(&request) {
                 state.requests.insert(id, request);
