@@ -11,11 +11,15 @@ pub(super) const LATER_WRITE: &str = "SET after-the-standby 1";
 
 pub(super) fn start_with_all_types(cluster: &mut TestCluster) -> Redis {
     let mut redis = start_with(cluster, current_binary());
+    write_all_types(&mut redis);
+    redis
+}
+
+pub(super) fn write_all_types(redis: &mut Redis) {
     let types = TestCluster::unpack("level-3", "one-types");
     for line in fs::read_to_string(types.path("commands.txt")).expect("text").lines() {
         redis.run(line);
     }
-    redis
 }
 
 #[test]

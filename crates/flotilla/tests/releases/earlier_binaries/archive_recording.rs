@@ -1,25 +1,14 @@
 //! Records the fixtures of a continuous backup with its standby, and of the data of Redis 7.4.
 
+use super::archives::follow;
 use super::recording::record;
 use crate::cluster::TestCluster;
 use crate::releases::collections::start_with;
 use crate::releases::continuous_backup::{LATER_WRITE, start_with_all_types};
 use crate::releases::{current_binary, redis_7_4};
 use flotilla_local_cluster::follower::Follower;
-use flotilla_local_cluster::spawn_bound;
 use std::fs;
-use std::process::{Command, Stdio};
-
-/// Runs a command until the status has a new point in this field, and the condition holds.
-fn follow(cluster: &TestCluster, line: &str, field: &str, condition: impl Fn() -> bool) {
-    let point = || cluster.json("/v1/cluster")[field].clone();
-    let before = point();
-    let mut command = Command::new(current_binary());
-    command.args(line.split(' ')).args(["--endpoint", &cluster.endpoints()]).stdout(Stdio::null());
-    let mut process = spawn_bound(&mut command).expect("the binary runs");
-    cluster.wait_for(line, || (point() != before && condition()).then_some(()));
-    process.kill().and_then(|()| process.wait()).expect("our child");
-}
+use std::process::Command;
 
 #[test]
 #[ignore = "writes to the source tree"]
@@ -39,16 +28,12 @@ fn standby_with_archive() -> TestCluster {
     let backup = format!("backup --follow {} --interval 1s", path.display());
 
     let has_expired = || !path.join("log/000000000001.flotilla").exists();
-    follow(
-        &primary,
-        &format!("{backup} --base-every 2s --keep 1s"),
-        "continuous_backup",
-        has_expired,
-    );
-    follow(&standby, &format!("restore --follow {}", path.display()), "standby", || true);
+    let this = current_binary();
+    follow(&primary, this, &format!("{backup} --base-every 2s --keep 1s"), has_expired);
+    follow(&standby, this, &format!("restore --follow {}", path.display()), || true);
     standby.kill_all();
     redis.run(LATER_WRITE);
-    follow(&primary, &backup, "continuous_backup", || true);
+    follow(&primary, this, &backup, || true);
     standby
 }
 

@@ -2,6 +2,7 @@
 
 mod all_types;
 mod archive_recording;
+mod archives;
 mod queue_client;
 mod recording;
 mod rolling_upgrade;

@@ -1,14 +1,21 @@
-//! Until the upgrade ends, release 0.2.0 reads what this release stores.
+//! Until the upgrade ends, the earlier release reads what this release stores.
 
-use super::binary_of;
+use super::{COMMIT_03, COMMIT_04, COMMIT_05, binary_of};
 use crate::cluster::TestCluster;
 use crate::releases::compression::{checkpoint, tables, value};
 use crate::releases::{RELEASE_02, current_binary};
+use std::path::Path;
 
 #[test]
 #[ignore = "needs the binaries of earlier releases"]
-fn release_02_reads_the_checkpoints_and_merges_of_level_1() {
-    let old = &binary_of(RELEASE_02);
+fn earlier_releases_read_checkpoints_merges_and_backups_until_the_upgrade_ends() {
+    for release in [RELEASE_02, COMMIT_03, COMMIT_04, COMMIT_05] {
+        assert_reads_newer_files(&binary_of(release));
+        println!("{release}: equal");
+    }
+}
+
+fn assert_reads_newer_files(old: &Path) {
     let mut cluster = TestCluster::new(1);
     checkpoint(&mut cluster, old, 'A');
     let first_table = tables(&cluster, 0).remove(0);
@@ -22,14 +29,18 @@ fn release_02_reads_the_checkpoints_and_merges_of_level_1() {
     }
     cluster.start_all(current_binary());
     cluster.wait_for("a merge", || (!first_table.exists()).then_some(()));
+    cluster.command_of(current_binary(), "backup all.backup");
     cluster.kill_all();
 
     cluster.command_of(old, "check --data-dir n1");
     cluster.start_all(old);
+    let mut restored = TestCluster::new(1);
+    restored.start_all(old);
+    restored.command_of(old, &format!("restore {}", cluster.path("all.backup").display()));
     for letter in 'A'..='F' {
-        assert_eq!(
-            cluster.ask(&format!("GET /v1/kv/letter-{letter}"), "", b"").body,
-            value(letter)
-        );
+        for cluster in [&cluster, &restored] {
+            let response = cluster.ask(&format!("GET /v1/kv/letter-{letter}"), "", b"");
+            assert_eq!(response.body, value(letter));
+        }
     }
 }
