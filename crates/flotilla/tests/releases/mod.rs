@@ -25,6 +25,7 @@ const RELEASE_02: &str = "438c30b";
 const RELEASE_03: &str = "0.3.0";
 const RELEASE_04: &str = "0.4.0";
 const RELEASE_05: &str = "0.5.0";
+const RELEASE_06: &str = "0.6.0";
 
 fn current_source() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")

@@ -2,7 +2,8 @@
 
 use super::content::{Content, Preserved};
 use super::{
-    RELEASE_01, RELEASE_02, RELEASE_03, RELEASE_04, RELEASE_05, archive, current_binary, replicas,
+    RELEASE_01, RELEASE_02, RELEASE_03, RELEASE_04, RELEASE_05, RELEASE_06, archive,
+    current_binary, replicas,
 };
 use crate::cluster::TestCluster;
 
@@ -69,16 +70,18 @@ fn three_nodes_of_03_open_whole() {
 }
 
 #[test]
-fn single_node_of_04_or_05_opens_whole() {
+fn single_node_since_04_opens_whole() {
     assert_fixtures_open(RELEASE_04, &["one-stopped", "one-killed"]);
     assert_fixtures_open(RELEASE_05, &["one-stopped", "one-killed"]);
+    assert_fixtures_open(RELEASE_06, &["one-stopped", "one-killed"]);
 }
 
 #[test]
 #[ignore = "long"]
-fn three_nodes_of_04_or_05_open_whole() {
+fn three_nodes_since_04_open_whole() {
     assert_fixtures_open(RELEASE_04, &["three-stopped", "three-killed"]);
     assert_fixtures_open(RELEASE_05, &["three-stopped", "three-killed"]);
+    assert_fixtures_open(RELEASE_06, &["three-stopped", "three-killed"]);
 }
 
 #[test]
@@ -172,8 +175,10 @@ fn exports_and_backups_load_whole() {
         (RELEASE_03, "restore", "all.backup", Preserved::Versions),
         (RELEASE_04, "import", "export.ndjson", Preserved::Deadlines),
         (RELEASE_05, "import", "export.ndjson", Preserved::Deadlines),
+        (RELEASE_06, "import", "export.ndjson", Preserved::Deadlines),
         (RELEASE_04, "restore", "all.backup", Preserved::Versions),
         (RELEASE_05, "restore", "all.backup", Preserved::Versions),
+        (RELEASE_06, "restore", "all.backup", Preserved::Versions),
     ] {
         let source = TestCluster::unpack(release, "one-killed");
         let mut cluster = TestCluster::new(1);
