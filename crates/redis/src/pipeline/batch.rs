@@ -253,8 +253,8 @@ impl Batch<'_> {
     }
 }
 
-/// Gives the members of a batch their replies. Unless the result is final, those that may succeed in
-/// a smaller batch stay open.
+/// Gives the members of a batch their replies. Unless the result is final, those that may succeed
+/// in a smaller batch stay open.
 pub(super) fn answer(
     members: &mut [&mut Member],
     result: Values,
