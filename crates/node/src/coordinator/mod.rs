@@ -409,7 +409,8 @@ impl Coordinator {
                 client.fail(Failure::not_applied(FailureReason::Timeout, detail), turn);
                 return None;
             }
-            None => {}
+            // No shard has refused it, so a prepare was lost or has come too late.
+            None => client.waiter.was_held_up = true,
             Some(Reply::Shard(ShardReply::NeedsSpace(bytes))) => {
                 if let Err(failure) = client.grow(bytes as usize, &cx.config.memory) {
                     client.fail(failure, turn);

@@ -167,6 +167,11 @@ impl Router {
         if waiter.dismiss_if_abandoned(cx) {
             return unanswered::refuse(&waiter, &request, Failure::client_left(), turn);
         }
+        if waiter.was_held_up
+            && let ReplyTo::Session { group, number } = waiter.to
+        {
+            self.sessions.note_held_up(group, number);
+        }
         // One lookup for all the steps below.
         let found = local.replica_of(group);
         let local: Local = &|_| found;

@@ -102,6 +102,74 @@ fn abandoned_writes_do_not_undo_later_ones() {
     assert!(undone.is_empty(), "{undone:#?}");
 }
 
+/// With one replica of each shard.
+fn start_lone_voters(shards: u32) -> World {
+    let mut scenario = quiet(3, shards);
+    scenario.replicas = 1;
+    start_with_executors(1, scenario)
+}
+
+/// The client closes its connection when the returned function is called.
+fn send_and_wait(world: &mut World, host: HostNumber, line: String) -> impl Fn() + use<> {
+    let has_given_up = Rc::new(Cell::new(false));
+    let shared = Rc::clone(&has_given_up);
+    world.add_client(host, async move |client| {
+        let mut connection = client.open();
+        let socket = connection.state();
+        let close = async {
+            while !shared.get() {
+                client.port.sleep(Duration::from_millis(5)).await;
+            }
+            socket.close();
+        };
+        drop(join(connection.ask(&line), close).await);
+    });
+    move || has_given_up.set(true)
+}
+
+/// The voter restarts before its links time out, so the other nodes see no fault.
+#[test]
+fn transaction_that_a_restart_has_aborted_ends_with_its_client() {
+    let mut world = start_lone_voters(6);
+    let voter = leader(&world, GROUP).expect("a leader");
+    let other = (voter + 1) % 3;
+    world.kill(voter, true);
+    let pairs = String::from_iter((0..30).map(|key| format!(" k{key} pending")));
+    let give_up = send_and_wait(&mut world, other, format!("MSET{pairs}"));
+    run_for(&mut world, Duration::from_millis(20));
+    world.start(voter);
+    run_for(&mut world, Duration::from_millis(300));
+    give_up();
+    run_for(&mut world, seconds(10));
+    finish(&mut world, other, seconds(5), async |client| {
+        assert_eq!(client.open().ask("EXISTS k0").await, Ok(Value::Integer(0)));
+    });
+}
+
+/// Both calls reach the new leader, where the second one waits for the commit of the first.
+#[test]
+fn call_that_has_waited_for_an_election_is_cancelled_at_the_leader() {
+    let mut world = start_lone_voters(1);
+    let voter = leader(&world, GROUP).expect("a leader");
+    let other = (voter + 1) % 3;
+    world.kill(voter, true);
+    world.start(voter);
+    run_for(&mut world, Duration::from_millis(300));
+    world.hosts[voter].sickness.syncs = Duration::from_millis(400);
+    world.add_client(voter, async |client| drop(client.open().ask("HSET k first 1").await));
+    let give_up = send_and_wait(&mut world, other, "HSET k second 1".to_owned());
+    assert!(world.run_until_true(seconds(5), |world| leader(world, GROUP).is_some()));
+    run_for(&mut world, Duration::from_millis(200));
+    give_up();
+    run_for(&mut world, seconds(10));
+    finish(&mut world, other, seconds(5), async |client| {
+        assert_eq!(
+            client.open().ask("HKEYS k").await,
+            Ok(Value::Array(vec![Value::bulk("first")]))
+        );
+    });
+}
+
 #[test]
 fn checker_finds_writes_that_outlive_their_clients() {
     for (plant, fault, ms) in [

@@ -100,6 +100,13 @@ impl Sessions {
         Waiter { to, ticket: Some(ticket), ..attempt }
     }
 
+    /// The attempt has waited for a leader. So it is cancelled if its client gives up later.
+    pub(super) fn note_held_up(&mut self, group: GroupId, number: u64) {
+        if let Some(write) = self.by_group.get_mut(&group).and_then(|own| own.write_mut(number)) {
+            write.client.was_held_up = true;
+        }
+    }
+
     pub(crate) fn handle_reply(
         &mut self,
         group: GroupId,
