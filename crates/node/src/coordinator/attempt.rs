@@ -145,6 +145,9 @@ impl Attempt {
             _ if !was_preparing => participant.contact = Contact::Paused,
             _ if is_silence => {
                 participant.contact = Contact::Paused;
+                if let Some(client) = &mut self.client {
+                    client.waiter.was_held_up = true;
+                }
                 planted_bug!(cx, AbortOnSilence, participant.mark_absent());
                 planted_bug!(cx, ResendPrepare, participant.contact = Contact::Unsent);
             }

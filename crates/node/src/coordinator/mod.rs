@@ -409,8 +409,7 @@ impl Coordinator {
                 client.fail(Failure::not_applied(FailureReason::Timeout, detail), turn);
                 return None;
             }
-            // No shard has refused it, so a prepare was lost or has come too late.
-            None => client.waiter.was_held_up = true,
+            None => {}
             Some(Reply::Shard(ShardReply::NeedsSpace(bytes))) => {
                 if let Err(failure) = client.grow(bytes as usize, &cx.config.memory) {
                     client.fail(failure, turn);

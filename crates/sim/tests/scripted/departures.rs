@@ -146,6 +146,30 @@ fn transaction_that_a_restart_has_aborted_ends_with_its_client() {
     });
 }
 
+/// The call runs at a healthy leader, and needs a row of the restarted one.
+#[test]
+#[ignore = "a fetch that waits for an election does not mark its call as held up"]
+fn known_fault_call_whose_fetch_has_waited_for_an_election_ends_with_its_client() {
+    for first in 0..6 {
+        let mut world = start_lone_voters(6);
+        let voter = leader(&world, GROUP).expect("a leader");
+        let other = (voter + 1) % 3;
+        world.kill(voter, true);
+        world.start(voter);
+        run_for(&mut world, Duration::from_millis(200));
+        let keys = String::from_iter((first..first + 30).map(|key| format!(" k{key}")));
+        let line =
+            format!("EVAL table.foreach(KEYS,function(_,k)redis.call('INCR',k)end) 30{keys}");
+        let give_up = send_and_wait(&mut world, other, line);
+        run_for(&mut world, Duration::from_millis(300));
+        give_up();
+        run_for(&mut world, seconds(10));
+        finish(&mut world, other, seconds(5), async |client| {
+            assert_eq!(client.open().ask("EXISTS k10").await, Ok(Value::Integer(0)));
+        });
+    }
+}
+
 /// Both calls reach the new leader, where the second one waits for the commit of the first.
 #[test]
 fn call_that_has_waited_for_an_election_is_cancelled_at_the_leader() {
