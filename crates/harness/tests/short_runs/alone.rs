@@ -4,6 +4,7 @@
 //!
 //! `pressure` overloads the machine and counts timeouts, and `cold` counts overlapping reads. The
 //! workers of `failover` and `sentinel` lose a job if a slow machine exceeds their socket timeout.
+//! The script of `undeclared_keys` makes thousands of round trips within the time of one call.
 
 use super::{MACHINE, execute};
 use flotilla_harness::report::Report;
@@ -42,6 +43,12 @@ fn cold() {
         |name: &str| json["figures"][format!("Flotilla, {name}")][0].as_f64().expect("a figure");
     assert!((0.1..=0.7).contains(&figure("tables, times the data")), "no compression: {text}");
     assert!(figure("puts: disk reads at once") > 2.0, "no prefetch: {text}");
+}
+
+#[test]
+#[ignore = "needs root and a memory cgroup"]
+fn undeclared_keys() {
+    expect_no_faults("linear-work --keys 1000 --only undeclared-keys");
 }
 
 #[test]

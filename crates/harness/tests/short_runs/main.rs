@@ -295,7 +295,5 @@ fn large_commands() {
 #[test]
 #[ignore = "needs root and a memory cgroup"]
 fn linear_work() {
-    expect_no_faults_in_cgroups(
-        "linear-work --keys 1000 --nodes 1 --only scan,undeclared-keys,lua-strings,search",
-    );
+    expect_no_faults_in_cgroups("linear-work --keys 1000 --nodes 1 --only scan,lua-strings,search");
 }
