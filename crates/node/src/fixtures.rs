@@ -43,6 +43,7 @@ pub(crate) fn context() -> Context {
         now,
         awake_since: now.instant,
         thawed_at: None,
+        held_up_at: Default::default(),
         control: control(),
         peers,
         is_shutting_down: false,

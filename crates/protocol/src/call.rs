@@ -57,6 +57,11 @@ impl RoutedCall {
 /// flag. An optional version follows (docs/internals/formats.md, "Calls").
 const WRITTEN: [u8; 3] = [1, 0, 1];
 
+/// Any other call has had no effect.
+pub fn is_done(reply: &[u8]) -> bool {
+    reply.starts_with(&WRITTEN[..2])
+}
+
 pub fn has_written(reply: &[u8]) -> bool {
     reply.starts_with(&WRITTEN)
 }

@@ -82,8 +82,6 @@ pub(super) struct PendingCall {
     /// Whether a database at its quota has refused it.
     pub(super) has_met_quota: bool,
     pub(super) has_awaited_leader: bool,
-    /// Whether any of its fetches has met a shard without a leader.
-    pub(super) was_held_up: bool,
     /// Whether it cannot run without the result of its last fetch.
     pub(super) needs_supply: bool,
     pub(super) held: Option<Box<Held>>,
@@ -142,7 +140,6 @@ impl PendingCall {
             is_alone: false,
             has_met_quota: false,
             has_awaited_leader: false,
-            was_held_up: false,
             needs_supply: false,
             held: None,
             age: None,

@@ -67,7 +67,6 @@ impl Scheduler {
         if !keys.iter().all(self.leader_test()) {
             self.queue.leave_key_queues(&mut call);
             call.held = None;
-            call.was_held_up = true;
         }
         stats::add(&self.stats.fetches, 1);
         let host = self.host.clone();

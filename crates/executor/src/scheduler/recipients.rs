@@ -28,13 +28,6 @@ impl PendingCall {
 
     /// Call this before a run, because only the run shows whether a script takes items.
     pub(super) fn update_reader(&mut self) {
-        // The node does not know whose fetch has waited, so it would still send the commit.
-        if let Some(recipient) = &self.recipient
-            && self.was_held_up
-            && recipient.state() == ClientState::GaveUp
-        {
-            recipient.for_each(&mut |client, _| client.advance_to(ClientState::Left));
-        }
         if self.has_just_lost_reader() {
             Arc::make_mut(&mut self.request).reply_space = Some(CallRequest::NO_READER);
         }

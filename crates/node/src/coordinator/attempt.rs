@@ -145,9 +145,7 @@ impl Attempt {
             _ if !was_preparing => participant.contact = Contact::Paused,
             _ if is_silence => {
                 participant.contact = Contact::Paused;
-                if let Some(client) = &mut self.client {
-                    client.waiter.was_held_up = true;
-                }
+                cx.note_held_up();
                 planted_bug!(cx, AbortOnSilence, participant.mark_absent());
                 planted_bug!(cx, ResendPrepare, participant.contact = Contact::Unsent);
             }

@@ -507,11 +507,13 @@ impl Coordinator {
 
     fn retry_parked(&mut self, has_route: HasRoute, cx: &Context, turn: &mut Turn) {
         let now = cx.now.instant;
-        for mut parked in std::mem::take(&mut self.parked) {
-            parked.client.waiter.was_held_up |= matches!(
+        for parked in std::mem::take(&mut self.parked) {
+            if matches!(
                 parked.failure.reason,
                 FailureReason::NoQuorum | FailureReason::NotLeader | FailureReason::Timeout
-            );
+            ) {
+                cx.note_held_up();
+            }
             if parked.client.waiter.dismiss_if_abandoned(cx) {
                 parked.client.fail(Failure::client_left(), turn);
             } else if parked.client.waiter.expires <= now + RETRY_PAUSE {

@@ -104,6 +104,7 @@ impl Node {
             now,
             awake_since: now.instant,
             thawed_at: None,
+            held_up_at: Default::default(),
             slots: Arc::new(control.layout.slots.clone()),
             control,
             peers,
@@ -240,7 +241,7 @@ impl Node {
             Event::Store(event) => shards.handle_store(event, cx, turn),
             Event::Scanned { part, scanned } => shards.handle_scanned(part, scanned, cx, turn),
             Event::CommandSampled(key) => shards.note_sampled_command(&key, cx),
-            Event::CallEnded { id, reply } => self.router.calls.handle_ended(id, reply, turn),
+            Event::CallEnded { id, reply } => self.router.calls.handle_ended(id, reply, cx, turn),
             Event::Answered { to, number, body } if to == cx.me => {
                 self.router.questions.handle_answer(to, number, body, turn)
             }

@@ -20,10 +20,12 @@ pub(super) struct HeldRequest {
 }
 
 impl Node {
-    pub(super) fn handle_request(&mut self, mut waiter: Waiter, mut request: Request) {
+    pub(super) fn handle_request(&mut self, waiter: Waiter, mut request: Request) {
         let Node { cx, turn, router, shards, cluster, .. } = self;
         turn.stats.requests += request.count() as u64;
-        waiter.was_held_up |= request.call().is_some_and(|call| call.was_held_up);
+        if request.call().is_some_and(|call| call.was_held_up) {
+            cx.note_held_up();
+        }
         if cx.is_shutting_down {
             return turn.refuse(
                 waiter.to,

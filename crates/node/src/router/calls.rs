@@ -6,7 +6,7 @@ use super::{FORMER_LEADER_TIME, Local};
 use crate::turn::effect::Waiter;
 use crate::turn::{Context, Turn};
 use bytes::Bytes;
-use flotilla_protocol::call::{CallJob, RoutedCall};
+use flotilla_protocol::call::{CallJob, RoutedCall, is_done};
 use flotilla_protocol::request::{Failure, FailureReason, Reply};
 use flotilla_types::{GroupId, Instant, Outcome};
 use std::collections::BTreeMap;
@@ -67,10 +67,23 @@ impl Calls {
         self.begin(None, waiter, call, cx, turn);
     }
 
-    pub(crate) fn handle_ended(&mut self, id: u64, reply: Result<Bytes, Failure>, turn: &mut Turn) {
-        if let Some(call) = self.running.remove(&id) {
-            turn.answer(call.waiter.to, reply.map_or_else(Reply::Failed, Reply::Called));
+    pub(crate) fn handle_ended(
+        &mut self,
+        id: u64,
+        mut reply: Result<Bytes, Failure>,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
+        let Some(Running { waiter, .. }) = self.running.remove(&id) else { return };
+        // A connection may repeat a call without an effect, and its node may have seen no fault.
+        let has_no_effect = match &reply {
+            Ok(reply) => !is_done(reply),
+            Err(failure) => failure.outcome == Outcome::NotApplied,
+        };
+        if has_no_effect && waiter.dismiss_if_abandoned(cx) {
+            reply = Err(Failure::client_left());
         }
+        turn.answer(waiter.to, reply.map_or_else(Reply::Failed, Reply::Called));
     }
 
     /// A former leader may be cut off from the new one. The sessions of its calls can go there.

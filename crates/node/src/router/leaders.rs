@@ -185,6 +185,7 @@ impl Router {
         leader: Option<NodeId>,
         cx: &Context,
     ) -> Instant {
+        cx.note_held_up();
         self.no_detours_until = cx.now.instant + RELAY_PAUSE;
         if let Some(leader) = leader
             && leader != from

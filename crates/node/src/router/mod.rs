@@ -167,11 +167,6 @@ impl Router {
         if waiter.dismiss_if_abandoned(cx) {
             return unanswered::refuse(&waiter, &request, Failure::client_left(), turn);
         }
-        if waiter.was_held_up
-            && let ReplyTo::Session { group, number } = waiter.to
-        {
-            self.sessions.note_held_up(group, number);
-        }
         // One lookup for all the steps below.
         let found = local.replica_of(group);
         let local: Local = &|_| found;
@@ -196,13 +191,22 @@ impl Router {
                 self.forward(hop, group, waiter, request, local, cx, turn);
             }
             None if cx.control.is_dropped(group) => turn.moved(waiter, request, 0),
-            None => self.park(group, waiter, request, Instant::ZERO),
+            None => self.park(group, waiter, request, Instant::ZERO, cx),
         }
     }
 
-    fn park(&mut self, group: GroupId, mut waiter: Waiter, request: Request, not_before: Instant) {
+    fn park(
+        &mut self,
+        group: GroupId,
+        waiter: Waiter,
+        request: Request,
+        not_before: Instant,
+        cx: &Context,
+    ) {
         // A pause for a full link is no fault.
-        waiter.was_held_up |= not_before == Instant::ZERO;
+        if not_before == Instant::ZERO {
+            cx.note_held_up();
+        }
         self.parked.entry(group).or_default().push(Parked { waiter, request, not_before });
     }
 
@@ -322,12 +326,11 @@ impl Router {
                     .filter(|replica| replica.is_initialized)
                     .and_then(|replica| replica.leader);
                 let is_found = successor.is_some_and(|node| node != from && cx.is_reachable(node));
-                waiter.was_held_up = true;
                 waiter.was_interrupted = true;
                 if is_found && !self.cut_off.contains_key(&group) && !waiter.is_of_peer() {
                     self.route(waiter, request, local, cx, turn)
                 } else {
-                    self.park_or_refuse(group, waiter, request, not_before, turn)
+                    self.park_or_refuse(group, waiter, request, not_before, cx, turn)
                 }
             }
             Reply::Failed(Failure { reason: FailureReason::Moved(released), .. }) => {
@@ -338,7 +341,7 @@ impl Router {
                 outcome: Outcome::NotApplied,
                 ..
             }) if !waiter.is_of_peer() => {
-                self.park(group, waiter, request, Instant::ZERO);
+                self.park(group, waiter, request, Instant::ZERO, cx);
             }
             Reply::Failed(failure)
                 if failure.cause() == Some(Cause::ArrivedLate) && !waiter.is_of_peer() =>
@@ -346,7 +349,7 @@ impl Router {
                 if cx.now.instant >= sent_at + PAUSE_MIN {
                     waiter.dismiss_if_closed();
                 }
-                waiter.was_held_up = true;
+                cx.note_held_up();
                 waiter.late_arrivals = waiter.late_arrivals.saturating_add(1);
                 self.route(waiter, request, local, cx, turn);
             }
@@ -355,7 +358,14 @@ impl Router {
                 if failure.cause() == Some(Cause::Unsent)
                     && waiter.expires > cx.now.instant + UNSENT_MARGIN =>
             {
-                self.park_or_refuse(group, waiter, request, cx.now.instant + UNSENT_PAUSE, turn);
+                self.park_or_refuse(
+                    group,
+                    waiter,
+                    request,
+                    cx.now.instant + UNSENT_PAUSE,
+                    cx,
+                    turn,
+                );
             }
             reply => {
                 // A relay may have failed by itself.
@@ -384,12 +394,13 @@ impl Router {
         waiter: Waiter,
         request: Request,
         not_before: Instant,
+        cx: &Context,
         turn: &mut Turn,
     ) {
         if waiter.is_of_peer() {
             turn.refuse(waiter.to, FailureReason::NotLeader, NOT_LEADER);
         } else {
-            self.park(group, waiter, request, not_before);
+            self.park(group, waiter, request, not_before, cx);
         }
     }
 
@@ -409,9 +420,13 @@ impl Router {
                 Router::refuse_as_not_leader(node, id, group, local, cx, turn)
             }
             // The new leader is known by the end of the turn.
-            _ => {
-                self.park(group, Waiter { was_interrupted: true, ..waiter }, request, Instant::ZERO)
-            }
+            _ => self.park(
+                group,
+                Waiter { was_interrupted: true, ..waiter },
+                request,
+                Instant::ZERO,
+                cx,
+            ),
         }
     }
 
@@ -426,7 +441,7 @@ impl Router {
                 if not_before <= cx.now.instant && (is_known || has_moved || has_hop()) {
                     self.route(waiter, request, local, cx, turn);
                 } else {
-                    self.park(group, waiter, request, not_before);
+                    self.park(group, waiter, request, not_before, cx);
                 }
             }
         }

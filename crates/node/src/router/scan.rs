@@ -234,6 +234,8 @@ impl Router {
                 self.scans.ask(number, hop, vec![group], cx, turn);
             } else if let Some(leader) = self.reachable_leader_of(group, local, cx) {
                 by_node.entry(leader).or_default().push(group);
+            } else {
+                cx.note_held_up();
             }
         }
         for (node, groups) in by_node {

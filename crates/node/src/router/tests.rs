@@ -5,7 +5,9 @@ use crate::fixtures::{SHARD, at, context, members};
 use crate::turn::effect::Effects;
 use crate::turn::event::ReplyId;
 use crate::turn::{LocalReplica, ScanPartRequest};
+use bytes::Bytes;
 use flotilla_protocol::admin::{AdminAction, AdminRequest};
+use flotilla_protocol::call::RoutedCall;
 use flotilla_protocol::keyspace::SlotMap;
 use flotilla_protocol::scan::{PageFill, ScanPart, ScanRequest};
 use flotilla_protocol::transaction::{Part, Prepare, ShardWrite, TransactionId};
@@ -389,7 +391,9 @@ fn only_a_large_prepare_waits_for_a_full_link() {
         };
         let request = Request::WriteShard(SHARD.group, ShardWrite::Prepare(prepare).into());
         let waiter = Waiter::new(ReplyTo::Local(ReplyId(1)), at(60).instant);
-        test.router.park(SHARD.group, waiter, request, at(1).instant);
+        test.call(0, |router, _, cx, _| {
+            router.park(SHARD.group, waiter, request, at(1).instant, cx)
+        });
         test.hear_peers(1);
         let effects = test.call(1, |router, local, cx, turn| router.tick(local, cx, turn));
         assert_eq!(forwards(effects).len(), resent);
@@ -419,4 +423,40 @@ fn operator_request_that_a_leader_may_have_applied_ends_as_unknown() {
     test.call(0, |router, _, cx, turn| router.handle_link_down(NodeId(2), cx, turn));
     let replies = test.call(60, |router, _, cx, turn| router.expire(cx, turn)).replies;
     assert!(matches!(replies[..], [(_, Reply::Failed(Failure { outcome: Outcome::Unknown, .. }))]));
+}
+
+/// Its connection would repeat it, although the node of that connection may have seen no fault.
+#[test]
+fn call_without_an_effect_ends_with_its_client_if_any_request_was_held_up_meanwhile() {
+    let needs_space = Ok(Bytes::from_static(&[1, 4, 0, 0, 2, 0]));
+    let done = Ok(Bytes::from_static(&[1, 0, 1]));
+    let refused = Err(Failure::not_applied(FailureReason::Locked, ""));
+    let unknown = Err(Failure::unknown(FailureReason::Timeout, ""));
+    for (result, held_up_at, is_dismissed) in [
+        (&needs_space, 3, true),
+        (&refused, 3, true),
+        (&refused, 1, false),
+        (&done, 3, false),
+        (&unknown, 3, false),
+    ] {
+        let mut test = TestRouter::new(Some(LEADER));
+        test.call(held_up_at, |_, _, cx, _| cx.note_held_up());
+        let presence = Presence::default();
+        presence.note_input(at(2).instant);
+        presence.note_closed(at(3).instant);
+        let recipient = Some(Recipient::Client(presence.into()));
+        let waiter =
+            Waiter { recipient, ..Waiter::new(ReplyTo::Local(ReplyId(1)), at(60).instant) };
+        let call = RoutedCall::new(None, true, Bytes::new());
+        let jobs =
+            test.call(3, |router, _, cx, turn| router.calls.begin(None, waiter, call, cx, turn));
+        let ended = test.call(3, |router, _, cx, turn| {
+            router.calls.handle_ended(jobs.calls[0].id, result.clone(), cx, turn)
+        });
+        let expected = if is_dismissed { Err(Failure::client_left()) } else { result.clone() };
+        assert_eq!(
+            ended.replies,
+            [(ReplyId(1), expected.map_or_else(Reply::Failed, Reply::Called))]
+        );
+    }
 }

@@ -48,7 +48,7 @@ impl Router {
         let Forwarded { waiter, group, request, .. } = sent;
         if may_send_again(&request, cx) {
             let waiter = Waiter { was_interrupted: true, ..waiter };
-            self.park_or_refuse(group, waiter, request, Instant::ZERO, turn);
+            self.park_or_refuse(group, waiter, request, Instant::ZERO, cx, turn);
         } else {
             turn.answer(waiter.to, Reply::Failed(failure));
         }

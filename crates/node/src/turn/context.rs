@@ -7,6 +7,7 @@ use flotilla_control::{ControlState, NodeState};
 use flotilla_protocol::access::TokenHash;
 use flotilla_protocol::keyspace::SlotMap;
 use flotilla_types::{GroupId, Instant, Key, Membership, NodeId, PlantedFault, Term, Timestamp};
+use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -40,6 +41,8 @@ pub(crate) struct Context {
     pub(crate) awake_since: Instant,
     /// The same for a pause of seconds.
     pub(crate) thawed_at: Option<Instant>,
+    /// See [`Context::note_held_up`].
+    pub(crate) held_up_at: Cell<Option<Instant>>,
     /// The latest control state that this node has.
     pub(crate) control: ControlState,
     /// Its slots, with the releases that shards have reported since.
@@ -75,6 +78,13 @@ impl Context {
     /// The end of the last pause of this process, if it has had one.
     pub(crate) fn woke_at(&self) -> Option<Instant> {
         (self.awake_since > self.started).then_some(self.awake_since)
+    }
+
+    /// A request has met a change of its leader, a stalled link or a full executor, so later ones
+    /// can overtake it. This counts for all clients that wait at this node: the request may be a
+    /// fetch or a step for any of them, or theirs may wait behind it.
+    pub(crate) fn note_held_up(&self) {
+        self.held_up_at.set(Some(self.now.instant));
     }
 
     /// Whether to stop asking for the outcome of a write. A process that was frozen asks first.

@@ -27,8 +27,6 @@ pub(crate) struct Waiter {
     pub(crate) recipient: Option<Recipient>,
     /// Whether the client's request may change something.
     pub(crate) may_write: bool,
-    /// The request has met a change of its leader or a stalled link, so later ones can overtake it.
-    pub(crate) was_held_up: bool,
     /// A leader has had the request, and has not answered it.
     pub(crate) was_interrupted: bool,
     /// How often the request has arrived too late at another node.
@@ -44,7 +42,6 @@ impl Waiter {
             relief: Relief::None,
             recipient: None,
             may_write: false,
-            was_held_up: false,
             was_interrupted: false,
             late_arrivals: 0,
         }
@@ -119,10 +116,11 @@ impl Waiter {
                 return false;
             }
         );
+        let was_held_up = || cx.held_up_at.get() >= Some(client.waits_since());
         match client.state() {
             ClientState::Open => false,
             ClientState::Left => true,
-            ClientState::GaveUp if self.was_held_up || trusted_until.is_some() => true,
+            ClientState::GaveUp if was_held_up() || trusted_until.is_some() => true,
             ClientState::Closed | ClientState::GaveUp => {
                 trusted_until.is_some_and(|end| cx.now.instant >= end)
                     || self.has_met_fault(client.waits_since(), cx)

@@ -146,28 +146,43 @@ fn transaction_that_a_restart_has_aborted_ends_with_its_client() {
     });
 }
 
-/// The call runs at a healthy leader, and needs a row of the restarted one.
-#[test]
-#[ignore = "a fetch that waits for an election does not mark its call as held up"]
-fn known_fault_call_whose_fetch_has_waited_for_an_election_ends_with_its_client() {
-    for first in 0..6 {
+/// Sends a script that writes the key `%`, and needs the restarted leader. With these keys and
+/// nodes, it also runs at a healthy leader that is not the node of its client.
+fn abandon_during_an_election(form: &str) {
+    for (key, offset) in (0..6).flat_map(|key| [(key, 1), (key, 2)]) {
         let mut world = start_lone_voters(6);
         let voter = leader(&world, GROUP).expect("a leader");
-        let other = (voter + 1) % 3;
+        let other = (voter + offset) % 3;
         world.kill(voter, true);
         world.start(voter);
         run_for(&mut world, Duration::from_millis(200));
-        let keys = String::from_iter((first..first + 30).map(|key| format!(" k{key}")));
-        let line =
-            format!("EVAL table.foreach(KEYS,function(_,k)redis.call('INCR',k)end) 30{keys}");
-        let give_up = send_and_wait(&mut world, other, line);
+        let line = form.replace('%', &format!("own{key}"));
+        let give_up = send_and_wait(&mut world, other, line.clone());
         run_for(&mut world, Duration::from_millis(300));
         give_up();
         run_for(&mut world, seconds(10));
-        finish(&mut world, other, seconds(5), async |client| {
-            assert_eq!(client.open().ask("EXISTS k10").await, Ok(Value::Integer(0)));
+        finish(&mut world, other, seconds(5), async move |client| {
+            let exists = format!("EXISTS own{key}");
+            let mut connection = client.open();
+            assert_eq!(connection.ask(&exists).await, Ok(Value::Integer(0)), "{line} at {other}");
+            connection.ask(&line).await.expect("it runs for a client that waits");
+            assert_eq!(connection.ask(&exists).await, Ok(Value::Integer(1)));
         });
     }
+}
+
+#[test]
+fn call_whose_fetch_has_waited_for_an_election_ends_with_its_client() {
+    let keys = String::from_iter((0..30).map(|key| format!(" k{key}")));
+    for command in ["'INCR',k", "'SET',k,1"] {
+        let script = format!("table.foreach(KEYS,function(_,k)redis.call({command})end)");
+        abandon_during_an_election(&format!("EVAL {script} 31 %{keys}"));
+    }
+}
+
+#[test]
+fn call_whose_scan_has_waited_for_an_election_ends_with_its_client() {
+    abandon_during_an_election("EVAL redis.call('SET',KEYS[1],#redis.call('KEYS','*')) 1 %");
 }
 
 /// Both calls reach the new leader, where the second one waits for the commit of the first.

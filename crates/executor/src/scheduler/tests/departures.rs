@@ -25,26 +25,6 @@ fn waiting_script_of_a_client_that_gave_up_writes_but_takes_nothing() {
     }
 }
 
-#[test]
-fn call_that_has_waited_for_a_leader_ends_if_its_client_gave_up() {
-    for (state, keys) in [(ClientState::Closed, 1), (ClientState::GaveUp, 0)] {
-        for text in [
-            "EVAL \"redis.call('set', 'b', 1)\" 0",
-            "EVAL \"redis.call('incr', 'b')\" 0",
-            "INCR a; INCR b",
-        ] {
-            let mut rig = Rig::new();
-            rig.state().leaderless = flotilla_types::Key::new("b").ok();
-            let (_, client) = rig.submit_for_client(text);
-            rig.settle();
-            client.advance_to(state);
-            rig.state().leaderless = None;
-            rig.settle();
-            assert_eq!(rig.run("EXISTS b"), Integer(keys), "{state:?}: {text}");
-        }
-    }
-}
-
 /// Reads arrive at 40 % of the possible rate, and for 5 s at five times that. Each client waits for
 /// a second, and tries four times.
 #[test]

@@ -100,13 +100,6 @@ impl Sessions {
         Waiter { to, ticket: Some(ticket), ..attempt }
     }
 
-    /// The attempt has waited for a leader. So it is cancelled if its client gives up later.
-    pub(super) fn note_held_up(&mut self, group: GroupId, number: u64) {
-        if let Some(write) = self.by_group.get_mut(&group).and_then(|own| own.write_mut(number)) {
-            write.client.was_held_up = true;
-        }
-    }
-
     pub(crate) fn handle_reply(
         &mut self,
         group: GroupId,
@@ -131,7 +124,7 @@ impl Sessions {
                 if is_own_ticket_refused(&write.request, &failure) {
                     failure = Failure::interrupted();
                 }
-                self.handle_refusal(write, failure, now, turn);
+                self.handle_refusal(write, failure, cx, turn);
             }
             reply => {
                 if let Some(write) = session.close(number, reply.value_bytes(), now) {
@@ -159,21 +152,21 @@ impl Sessions {
         &mut self,
         mut write: Box<Write>,
         failure: Failure,
-        now: Instant,
+        cx: &Context,
         turn: &mut Turn,
     ) {
         use FailureReason::{Moved, NoQuorum, NotLeader, Timeout};
-        let next_try = now + RETRY_PAUSE * (1 << write.refusals.min(4));
+        let next_try = cx.now.instant + RETRY_PAUSE * (1 << write.refusals.min(4));
         // A later refusal usually means that the write has used up its time.
         let last_try = write.began + (write.client.expires - write.began) * 3 / 4;
         // A prepare must not wait, because its transaction blocks keys of other shards.
         let may_wait = next_try < last_try && write.request.prepare().is_none();
-        let lacks_leader = matches!(failure.reason, NoQuorum | NotLeader | Timeout);
-        write.client.was_held_up |= lacks_leader;
-        let is_temporary = lacks_leader || failure.cause() == Some(Cause::FullSessions);
+        let is_temporary = matches!(failure.reason, NoQuorum | NotLeader | Timeout)
+            || failure.cause() == Some(Cause::FullSessions);
         match failure.reason {
             Moved(released) => turn.moved(write.client, write.request, released),
             _ if is_temporary && may_wait => {
+                cx.note_held_up();
                 write.refusals += 1;
                 self.paused.push((next_try, write));
             }
@@ -184,7 +177,7 @@ impl Sessions {
     fn handle_settled(&mut self, group: GroupId, settled: Settled, cx: &Context, turn: &mut Turn) {
         for (number, settlement) in settled.attempts {
             let session = self.by_group.get_mut(&group).expect("it has sent the step");
-            let Some(mut write) = session.close(number, 0, cx.now.instant) else { continue };
+            let Some(write) = session.close(number, 0, cx.now.instant) else { continue };
             let forgotten = || Reply::Failed(Failure::result_forgotten());
             let reply = match settlement {
                 Settlement::Applied(reply) => {
@@ -200,7 +193,10 @@ impl Sessions {
                     Reply::Failed(Failure::leader_changed())
                 }
                 Settlement::Cancelled => {
-                    write.client.was_held_up = true;
+                    // The departure of one client is no fault for the others.
+                    if !write.client.is_abandoned(cx) {
+                        cx.note_held_up();
+                    }
                     self.send_again(write, cx, turn);
                     continue;
                 }

@@ -71,10 +71,6 @@ impl Session {
         write
     }
 
-    pub(super) fn write_mut(&mut self, number: u64) -> Option<&mut Write> {
-        Some(self.open.get_mut(&number)?)
-    }
-
     pub(super) fn note_doubt(&mut self, number: u64, failure: Failure) {
         if self.open.contains_key(&number) {
             self.doubtful.insert(number, failure);
