@@ -1,5 +1,5 @@
-//! Memory, disk space and latency in each second. The first third of a run fills caches and logs,
-//! so the last third is compared with the middle one.
+//! Memory, disk space and latency in each second. The first third of a run fills caches, so the
+//! last third is compared with the middle one.
 
 use super::Soak;
 use super::outages::{Outages, RECOVERY_MS};
@@ -16,6 +16,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 const GROWTH_MAX: f64 = 1.2;
+/// The default of `--log-bytes-max`. A Raft log grows to it at any time when a fault delays its
+/// purges, and keeps the files for reuse. Only growth beyond it is a leak.
+const RAFT_LOG_MIB: f64 = 512.0;
 const PROCESSES: [&str; 4] = ["largest node", "standby", "backup --follow", "restore --follow"];
 /// Other nodes are replaced from time to time, which would hide a leak.
 const DIRECTORIES: [&str; 4] = ["all nodes", "first node", "standby", "archive"];
@@ -73,7 +76,7 @@ impl Trends {
         let mut charts = Vec::new();
         for (title, names, samples) in [
             ("memory, MiB", &PROCESSES[..], &self.memory_mib),
-            ("disk, MiB", &DIRECTORIES[..], &self.disk_mib),
+            ("disk with full logs, MiB", &DIRECTORIES[..], &self.disk_mib),
         ] {
             let mut lines = Vec::new();
             for (at, name) in names.iter().enumerate() {
@@ -157,10 +160,15 @@ fn judge<T>(
     Line { name, values: seconds.chunks(1).map(figure).collect(), reference: thirds[1] }
 }
 
-/// Skips the output of processes, and files that disappear meanwhile.
+/// Counts each Raft log with at least [`RAFT_LOG_MIB`]. Skips the output of processes, and files
+/// that disappear meanwhile.
 fn used_mib(path: &Path) -> f64 {
     match path.read_dir() {
-        Ok(entries) => entries.flatten().map(|entry| used_mib(&entry.path())).sum(),
+        Ok(entries) => {
+            let mib: f64 = entries.flatten().map(|entry| used_mib(&entry.path())).sum();
+            let is_raft_log = path.ends_with("log") && path.with_file_name("store").is_dir();
+            if is_raft_log { mib.max(RAFT_LOG_MIB) } else { mib }
+        }
         Err(_) if path.extension().is_some_and(|extension| extension == "output") => 0.0,
         // A block has 512 bytes.
         Err(_) => path.metadata().map_or(0.0, |metadata| metadata.blocks() as f64 / 2048.0),
@@ -178,5 +186,21 @@ mod tests {
             judge(String::new(), &seconds, |part| part[0], &mut report);
             assert_eq!(report.is_fine(), is_fine, "{}", report.text());
         }
+    }
+
+    #[test]
+    fn only_a_raft_log_has_room_to_grow() {
+        let root = tempfile::tempdir().expect("a directory");
+        for name in ["node/log", "node/store", "archive/log"] {
+            let directory = root.path().join(name);
+            std::fs::create_dir_all(&directory).expect("a directory");
+            let mut bytes = vec![0; 4 << 20];
+            let mut rng = flotilla_types::Rng::new(1);
+            // Random, because a file system may compress them.
+            bytes.fill_with(|| rng.next_u64() as u8);
+            std::fs::write(directory.join("file"), bytes).expect("a file");
+        }
+        assert_eq!(used_mib(&root.path().join("node")).round(), RAFT_LOG_MIB + 4.0);
+        assert_eq!(used_mib(&root.path().join("archive")).round(), 4.0);
     }
 }
