@@ -44,6 +44,9 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
     ensure!(options.clients >= KINDS.len(), "--clients must be at least {}", KINDS.len());
     let cluster = Cluster::start(&context.binary, context.redis_specs()?).await?;
     let view = cluster.operator().wait_balanced(options.nodes, options.settle_time_max).await?;
+    // Otherwise a node that has failed a few times leads nothing for minutes, and is no victim.
+    let path = "/v1/cluster/avoid-slow-nodes?on=false";
+    cluster.operator().send_until("POST", path, &[200], options.settle_time_max).await?;
     let shared = Rc::new(Shared {
         tags: view.shards.iter().map(|shard| tag_in(&view, shard)).collect::<Result<_, _>>()?,
         http_addresses: cluster.addresses(),
@@ -223,7 +226,7 @@ impl Run<'_> {
         let nodes = self.cluster.size();
         let starting_at = |first: usize| (first..first + nodes).map(move |node| node % nodes);
         if self.options.prefer_leaders {
-            // The nodes take turns, because leaders avoid a single node that fails repeatedly.
+            // The preference chooses the leader, so the nodes can take turns.
             let next = starting_at(self.shared.victim.get() + 1);
             return Ok(next.filter(|node| Some(*node) != self.celery_node).collect());
         }
