@@ -44,7 +44,7 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
     ensure!(options.clients >= KINDS.len(), "--clients must be at least {}", KINDS.len());
     let cluster = Cluster::start(&context.binary, context.redis_specs()?).await?;
     let view = cluster.operator().wait_balanced(options.nodes, options.settle_time_max).await?;
-    // Otherwise a node that has failed a few times leads nothing for minutes, and is no victim.
+    // Leaders avoid a node that fails repeatedly, but each fault of this run must hit a leader.
     let path = "/v1/cluster/avoid-slow-nodes?on=false";
     cluster.operator().send_until("POST", path, &[200], options.settle_time_max).await?;
     let shared = Rc::new(Shared {
