@@ -45,7 +45,7 @@ pub enum StepError {
 pub enum ProposeError {
     #[error("not the leader")]
     NotLeader,
-    /// Keep the proposal until the transfer ends. That takes at most one election timeout.
+    /// Keep the proposal until the transfer ends. That takes at most two election timeouts.
     #[error("leadership is being transferred")]
     Transferring,
     #[error("too many uncommitted bytes")]

@@ -13,6 +13,7 @@
 //! - A refused membership change is an error. The library would propose an empty entry instead
 //!   (`membership.rs`).
 //! - A late rejection does not move a follower's progress back (`flow.rs`).
+//! - The timeout of a transfer starts again when its target has caught up (`group.rs`).
 //! - A replica that may have forgotten votes or entries asks the other voters first (`unsure.rs`).
 //!
 //! Reads use neither the library's leases nor its `ReadIndex`: one check confirms the leadership of
