@@ -45,7 +45,8 @@ pub enum StepError {
 pub enum ProposeError {
     #[error("not the leader")]
     NotLeader,
-    /// Keep the proposal until the transfer ends. That takes at most two election timeouts.
+    /// Keep the proposal until the transfer ends. That takes at most two election timeouts and two
+    /// round trips.
     #[error("leadership is being transferred")]
     Transferring,
     #[error("too many uncommitted bytes")]

@@ -243,18 +243,14 @@ impl Group {
         self.yield_to_rival(&message);
         let from = message.from();
         let snapshot = message.snapshot_meta();
-        let had_successor_caught_up = self.has_successor_caught_up();
+        let transfer_before = self.before_step_of(&message);
         let result = match message.kind() {
             MessageKind::AppendAnswer => self.step_append_answer(message),
             MessageKind::HeartbeatAnswer => self.step_heartbeat_answer(message),
             _ => self.raw.step(message.0),
         };
         self.redraw_if_changed(before);
-        // The library asks the successor to campaign now. A leader that gave up during that
-        // campaign would append again, and be deposed by a candidate that can no longer win.
-        if !had_successor_caught_up && self.has_successor_caught_up() {
-            self.raw.raft.election_elapsed = 0;
-        }
+        self.time_transfer(transfer_before);
         // The library uses the membership of a snapshot before the snapshot is installed.
         if let Some(meta) = snapshot
             && let Some(pending) = self.raw.raft.snap()
@@ -362,40 +358,6 @@ impl Group {
         }
         self.redraw_if_changed(before);
         self.membership.clone()
-    }
-
-    /// Transfers leadership to another voter, if this replica is the leader. Proposals fail until
-    /// that ends. The voter has one election timeout to catch up, and another for its campaign.
-    pub fn transfer_leadership(&mut self, to: ReplicaId) {
-        if self.role() == RaftRole::Leader
-            && (self.membership.voters.contains_key(&to)
-                || self.membership.outgoing.contains_key(&to))
-        {
-            if !self.is_transferring() {
-                self.distance.begin_grace();
-            }
-            self.raw.transfer_leader(to.0);
-        }
-    }
-
-    /// Ends a transfer to a replica that is down, so that this leader can continue. If that replica
-    /// already campaigns, the election decides.
-    pub fn abandon_transfer_to(&mut self, to: ReplicaId) {
-        if self.raw.raft.lead_transferee == Some(to.0) {
-            // In the library, a transfer to the leader itself only ends the previous transfer.
-            let own = self.raw.raft.id;
-            self.raw.transfer_leader(own);
-        }
-    }
-
-    pub fn is_transferring(&self) -> bool {
-        self.raw.raft.lead_transferee.is_some()
-    }
-
-    /// Whether the target of a transfer has this leader's whole log.
-    fn has_successor_caught_up(&self) -> bool {
-        let successor = self.raw.raft.lead_transferee.and_then(|id| self.tracked(id));
-        successor.is_some_and(|progress| progress.matched == self.last_index().0)
     }
 
     /// Whether there is a `Ready`, or a follower needs a snapshot or evicted entries.

@@ -13,7 +13,7 @@
 //! - A refused membership change is an error. The library would propose an empty entry instead
 //!   (`membership.rs`).
 //! - A late rejection does not move a follower's progress back (`flow.rs`).
-//! - The timeout of a transfer starts again when its target has caught up (`group.rs`).
+//! - A slow transfer does not leave the group without a leader (`transfer.rs`).
 //! - A replica that may have forgotten votes or entries asks the other voters first (`unsure.rs`).
 //!
 //! Reads use neither the library's leases nor its `ReadIndex`: one check confirms the leadership of
@@ -35,6 +35,7 @@ mod read;
 mod ready;
 mod snapshot;
 mod status;
+mod transfer;
 mod unsure;
 mod validate;
 

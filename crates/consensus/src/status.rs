@@ -18,7 +18,7 @@ pub enum RaftRole {
 pub struct Progress {
     /// Up to where its log matches the leader's log.
     pub matched: LogIndex,
-    /// Whether it sent anything during the last election timeout.
+    /// Whether it sent anything since the leader last checked its quorum.
     pub recently_active: bool,
     /// Whether a snapshot is on its way to it.
     pub in_snapshot: bool,
