@@ -93,7 +93,7 @@ impl Scheduler {
             return;
         };
         for call in unwanted {
-            // This error does not stop the later writes of a client that still reads.
+            // This error alone does not stop the later writes of a client that still reads.
             let detail = "the node is busy, and this connection was closed while its read waited";
             self.answer(call, Err(Failure::not_applied(FailureReason::Overloaded, detail)));
         }

@@ -160,7 +160,8 @@ pub(crate) async fn send(
     if let Ok(CallReply::Done(answer)) = &result {
         service.learn_home(request, &answer.notes);
     }
-    (request.route, request.hints) = Default::default();
+    // A blocked command uses its request again.
+    (request.route, request.hints, request.was_held_up) = Default::default();
     match &result {
         Ok(_) => running.iter().for_each(RunningWrite::note_success),
         Err(failure) if failure.cause() == Some(Cause::ClientLeft) => presence.cut_short(),

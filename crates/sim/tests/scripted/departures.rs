@@ -312,6 +312,43 @@ fn closed_side_alone_stops_no_write() {
     }
 }
 
+#[test]
+fn pop_that_was_held_up_long_ago_stops_no_write_when_it_wakes() {
+    let mut world = start(3, None);
+    let calls = world.calls.clone().expect("the run has Redis clients");
+    calls.has_full_executors.set(true);
+    let has_popped = Rc::new(Cell::new(false));
+    let shared = Rc::clone(&has_popped);
+    world.add_client(0, async move |client| {
+        shared.set(client.open().ask("BLPOP q 0").await.is_ok());
+    });
+    run_for(&mut world, Duration::from_millis(100));
+    calls.has_full_executors.set(false);
+    run_for(&mut world, seconds(5));
+    for host in &mut world.hosts {
+        host.sickness.syncs = Duration::from_millis(200);
+    }
+    world.add_client(1, async |client| {
+        client.port.sleep(Duration::from_millis(200)).await;
+        client.open().ask("RPUSH q job").await.expect("no fault");
+    });
+    finish(&mut world, 0, seconds(20), async |client| {
+        let mut connection = client.open();
+        let socket = connection.state();
+        let close = async {
+            client.port.sleep(Duration::from_millis(150)).await;
+            socket.close();
+        };
+        // Each `DBSIZE` waits for the write before it.
+        let text = ["HINCRBY h n 1; DBSIZE"; 10].join("; ");
+        let pipeline = connection.pipeline(text.split(';').map(words).collect());
+        let replies = join(pipeline, close).await.0;
+        assert!(replies.iter().all(Result::is_ok), "{replies:?}");
+        assert_eq!(client.open().ask("HGET h n").await, Ok(Value::bulk("10")));
+    });
+    assert!(has_popped.get());
+}
+
 /// Each script waits behind the commit of another one, and its client closes its side meanwhile.
 #[test]
 fn waiting_scripts_of_closed_sides_keep_their_place_and_take_nothing() {
