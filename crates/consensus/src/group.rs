@@ -61,6 +61,8 @@ pub struct Group {
     /// The leader's request to campaign and the tick of its arrival, kept until this replica may do
     /// so.
     pending_campaign: Option<(Message, u64)>,
+    /// The term of a campaign that has deposed this replica, and cannot win.
+    pub(crate) deposed_in_vain: Option<Term>,
     /// Snapshots that are being installed: number of the `Ready`, index.
     installing: VecDeque<(u64, u64)>,
     pub(crate) ticks: u64,
@@ -136,6 +138,7 @@ impl Group {
             vote_number: 0,
             log_number: 0,
             pending_campaign: None,
+            deposed_in_vain: None,
             installing: VecDeque::new(),
             ticks: 0,
             stalled: IdMap::new(),
@@ -175,13 +178,16 @@ impl Group {
             self.redraw_if_changed(before);
             return;
         }
+        let term = self.term();
+        self.deposed_in_vain.take_if(|then| *then != term || factor > 1);
         let raft = &mut self.raw.raft;
         raft.election_elapsed += 1;
         // Without a leader, an election may be under way.
         let travel = if raft.leader_id == INVALID_ID { self.distance.round_trip_ticks } else { 0 };
-        if self.timer.is_over(raft.election_elapsed.saturating_sub(travel) / factor)
-            && self.may_campaign()
-        {
+        let is_due = self.timer.is_over(raft.election_elapsed.saturating_sub(travel) / factor)
+            || (self.deposed_in_vain.is_some() && raft.leader_id == INVALID_ID);
+        if is_due && self.may_campaign() {
+            self.deposed_in_vain = None;
             self.raw.raft.election_elapsed = 0;
             self.timer.redraw();
             self.hup();

@@ -2,16 +2,15 @@
 //!
 //! The target has one election timeout to catch up, and another for its campaign. A distant one
 //! also gets two round trips. Then the leader gives up and appends again. A campaign that arrives
-//! after that deposes the leader but cannot win, so the deposed leader campaigns at once.
+//! after that still deposes the leader. If it cannot win, that leader campaigns at once.
 
 use crate::{Group, Message, MessageKind, RaftRole};
-use flotilla_types::ReplicaId;
-use raft::INVALID_ID;
+use flotilla_types::{LogIndex, ReplicaId, Term};
 
 /// What [`Group::time_transfer`] compares with the state after a message.
 pub(crate) struct BeforeStep {
     had_target_caught_up: bool,
-    is_leader_asked_to_vote: bool,
+    is_leader_asked_in_vain: bool,
 }
 
 impl Group {
@@ -46,8 +45,7 @@ impl Group {
     pub(crate) fn before_step_of(&self, message: &Message) -> BeforeStep {
         BeforeStep {
             had_target_caught_up: self.has_target_caught_up(),
-            is_leader_asked_to_vote: self.role() == RaftRole::Leader
-                && message.kind() == MessageKind::Vote,
+            is_leader_asked_in_vain: self.role() == RaftRole::Leader && self.cannot_win(message),
         }
     }
 
@@ -56,12 +54,16 @@ impl Group {
         if !before.had_target_caught_up && self.has_target_caught_up() {
             self.raw.raft.election_elapsed = 0;
         }
-        // Only the campaign of a transfer deposes a leader. One that refuses it has a longer log.
-        let is_deposed = before.is_leader_asked_to_vote && self.role() == RaftRole::Follower;
-        if is_deposed && self.raw.raft.vote == INVALID_ID {
-            self.raw.raft.election_elapsed =
-                self.config.election_ticks_max + self.distance.round_trip_ticks;
+        if before.is_leader_asked_in_vain && self.role() == RaftRole::Follower {
+            self.deposed_in_vain = Some(self.term());
         }
+    }
+
+    /// Whether `message` asks for votes for a log that lacks committed entries.
+    fn cannot_win(&self, message: &Message) -> bool {
+        let end = (Term(message.0.log_term), LogIndex(message.0.index));
+        message.kind() == MessageKind::Vote
+            && self.term_at(self.commit()).is_some_and(|term| end < (term, self.commit()))
     }
 
     fn has_target_caught_up(&self) -> bool {

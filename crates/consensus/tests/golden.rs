@@ -74,6 +74,10 @@ impl Runner {
                 let (id, count) = (id(next()?)?, next()?.parse::<usize>()?);
                 (0..count).for_each(|_| self.cluster.group(id).tick());
             }
+            "tick-patiently" => {
+                let (id, count) = (id(next()?)?, next()?.parse::<usize>()?);
+                (0..count).for_each(|_| self.cluster.group(id).tick_patiently());
+            }
             // pass 6: that many ticks of all replicas, each followed by `settle`
             "pass" => {
                 for _ in 0..next()?.parse::<usize>()? {
