@@ -540,6 +540,11 @@ mod tests {
             ),
             (
                 request(),
+                response("401 Unauthorized", r#"{"code":"unauthorized","detail":"unknown token"}"#),
+                "cannot join the cluster: tried for 0 s; last failure: TARGET: unknown token",
+            ),
+            (
+                request(),
                 response("503 Busy", r#"{"code":"no_quorum","detail":"later"}"#),
                 "cannot join the cluster: tried for 0 s; last failure: TARGET: later",
             ),
