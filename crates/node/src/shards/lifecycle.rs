@@ -106,6 +106,8 @@ impl Shards {
 
     /// The control state has changed.
     pub(crate) fn handle_control(&mut self, cx: &Context, turn: &mut Turn) {
+        // Writes can arrive before the next tick.
+        self.follow_limits(cx);
         self.retire_replaced(cx, turn);
         self.repairs.delete_retired_rows(&self.log, cx, turn);
         // A removed learner does not notice that messages stop. It would stay, and send requests to

@@ -119,8 +119,10 @@ impl Databases {
 }
 
 impl Replica {
-    fn add_missing_limiters(&mut self, cx: &Context) {
-        for (&database, &limit) in &cx.control.databases.limits {
+    fn follow_limits(&mut self, cx: &Context) {
+        let limits = &cx.control.databases.limits;
+        self.limiters.retain(|limiter| limits.get(&limiter.database) == Some(&limiter.limit));
+        for (&database, &limit) in limits {
             if self.limiters.iter().all(|limiter| limiter.database != database) {
                 let limiter = Limiter::new(database, limit, self.usage_of(database).bytes, cx);
                 self.limiters.push(limiter);
@@ -172,15 +174,21 @@ impl Shards {
         }
     }
 
-    /// Followers keep their limiters too, so that a new leader enforces them at once.
+    /// Gives each shard a limiter for each present limit. Followers get them too, so that a new
+    /// leader enforces them at once.
+    pub(super) fn follow_limits(&mut self, cx: &Context) {
+        for (_, replica) in
+            self.replicas.iter_mut().filter(|(group, _)| **group != GroupId::CONTROL)
+        {
+            replica.follow_limits(cx);
+        }
+    }
+
     pub(super) fn tick_limits(&mut self, cx: &Context, turn: &mut Turn) {
         self.databases.tasks.retain(|_, task| cx.now.instant < task.until);
+        // New replicas have no limiters yet.
+        self.follow_limits(cx);
         let limits = &cx.control.databases.limits;
-        for replica in self.replicas.values_mut() {
-            replica
-                .limiters
-                .retain(|limiter| limits.get(&limiter.database) == Some(&limiter.limit));
-        }
         if limits.is_empty() {
             self.databases.retreat = Retreat::default();
             return;
@@ -200,10 +208,7 @@ impl Shards {
         let mark_bytes_max =
             self.replicas.fair_part(cx.config.memory.read_mark_bytes()) / limits.len();
 
-        for (&group, replica) in
-            self.replicas.iter_mut().filter(|(group, _)| **group != GroupId::CONTROL)
-        {
-            replica.add_missing_limiters(cx);
+        for (&group, replica) in self.replicas.iter_mut() {
             for limiter in &mut replica.limiters {
                 let granted = self.databases.allowance_for(group, limiter);
                 limiter.tick(TickInput { granted, own_rate, backup_rate, mark_bytes_max }, cx);
@@ -293,8 +298,7 @@ impl Shards {
         found: Vec<Candidate>,
         cx: &Context,
     ) -> Option<DatabaseStep> {
-        // The step's epoch must be one at which the database is a cache. Limiters follow a tick
-        // later.
+        // The step's epoch must be one at which the database is a cache.
         let limit = cx.control.databases.limits.get(&database).filter(|limit| limit.is_cache)?;
         let replica = self.replicas.get_mut(&group).filter(|replica| replica.may_do_chores(cx))?;
         let limiter = replica

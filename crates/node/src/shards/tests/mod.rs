@@ -3,6 +3,7 @@
 mod budget;
 mod damage;
 mod fast_followers;
+mod limits;
 mod members;
 mod migration;
 mod readiness;
