@@ -75,7 +75,9 @@ def free_port() -> int:
 
 def install(port: int) -> None:
     scheme = "rediss" if CA else "redis"
-    url = f"{scheme}+sentinel://:{PASSWORD}@{','.join(SENTINELS)}/0?mastername={MASTER}"
+    # Without this timeout, go-redis waits forever for the TLS handshake of a frozen node.
+    options = f"mastername={MASTER}&dialtimeout=2s"
+    url = f"{scheme}+sentinel://:{PASSWORD}@{','.join(SENTINELS)}/0?{options}"
     template = Path(__file__).with_name("gitea.ini").read_text()
     HOME.mkdir()
     (HOME / "app.ini").write_text(template.format(port=port, url=url))
