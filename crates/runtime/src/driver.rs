@@ -454,11 +454,8 @@ impl Driver {
             return Err("a thread of the executor panicked: this is a bug".to_owned());
         }
         let now = self.shared.clock.instant();
-        self.compactions.excuse(
-            self.store.watch(),
-            self.readers.store().merge_status().read_bytes,
-            now,
-        );
+        let merges = self.readers.store().merge_status();
+        self.compactions.excuse(self.store.watch(), merges.read_bytes + merges.sampled_rows, now);
         for (name, watch) in [("log", self.log.watch()), ("apply", self.store.watch())] {
             let busy = watch.busy(now);
             if busy > STUCK_AFTER {

@@ -48,6 +48,7 @@ pub(crate) struct Signs {
     pub(crate) has_full_disk: bool,
     pub(crate) has_damaged_table: bool,
     pub(crate) has_stuck_store: bool,
+    /// Writes wait for merges that make progress.
     pub(crate) has_merge_backlog: bool,
     pub(crate) is_shutting_down: bool,
 }
@@ -215,6 +216,8 @@ impl LeaderEligibility {
         self.last_timer = self.last_timer + signs.planned_sleep;
         self.oldest_apply = aged(self.oldest_apply, signs.oldest_apply_job);
         if signs.has_merge_backlog {
+            // Entries that wait for merges say nothing about the disk, while those make progress.
+            self.oldest_apply = None;
             self.merge_backlog = Some(now + DEGRADED_TIME);
         }
         self.merge_backlog.take_if(|until| *until <= now);
@@ -251,10 +254,8 @@ impl LeaderEligibility {
             }
         }
         self.oldest_log_job = aged(self.oldest_log_job, oldest);
-        // Entries that wait for merges say nothing about the disk.
-        let factor = if self.merge_backlog.is_some() { 5 } else { 1 };
         if lasts(self.oldest_log_job, self.stall_ticks)
-            || lasts(self.oldest_apply, factor * self.hang_ticks())
+            || lasts(self.oldest_apply, self.hang_ticks())
             || self.has_hanging_read
         {
             self.slow = Some((DegradedReason::SlowDisk, now + DEGRADED_TIME));
@@ -325,14 +326,16 @@ mod tests {
     #[test]
     fn merges_that_hold_writes_back_are_named_unless_the_disk_hangs() {
         let mut eligibility = LeaderEligibility::new(at(0));
-        let signs =
-            Signs { has_merge_backlog: true, oldest_apply_job: Some(1), ..Signs::default() };
-        let mut reasons = Vec::from_iter((1..18 * u64::from(STALL_TICKS)).map(|tick| {
+        let stall_ticks = u64::from(STALL_TICKS);
+        let mut reasons = Vec::from_iter((1..104 * stall_ticks).map(|tick| {
+            let has_merge_backlog = tick < 100 * stall_ticks;
+            let signs = Signs { has_merge_backlog, oldest_apply_job: Some(1), ..Signs::default() };
             eligibility.watch(signs, None, at(20 * tick));
-            eligibility.own()
+            (has_merge_backlog, eligibility.own().expect("writes wait"))
         }));
         reasons.dedup();
-        assert_eq!(reasons, [DegradedReason::MergeBacklog, DegradedReason::SlowDisk].map(Some));
+        let (backlog, disk) = (DegradedReason::MergeBacklog, DegradedReason::SlowDisk);
+        assert_eq!(reasons, [(true, backlog), (false, backlog), (false, disk)]);
     }
 
     #[test]

@@ -26,8 +26,9 @@ impl<S: StateStore> Applier<S> {
             run.replica.group != GroupId::CONTROL
                 && run.entries.iter().all(|entry| self.is_quick_entry(entry, rows, &mut writes))
         };
-        // A write to a full store waits for a checkpoint.
-        bytes <= BYTES_MAX && !self.store.is_persist_due() && runs.iter().all(is_quick)
+        // A write may wait for a checkpoint, or for merges.
+        let may_wait = self.store.is_persist_due() || self.store.slows_writes();
+        bytes <= BYTES_MAX && !may_wait && runs.iter().all(is_quick)
     }
 
     fn is_quick_entry(&self, entry: &Entry, rows: RowPrefix, writes: &mut usize) -> bool {

@@ -129,6 +129,12 @@ impl FileDisk {
         file.on(if result == 0 { Ok(()) } else { Err(std::io::Error::last_os_error()) }, "grow", 0)
     }
 
+    /// The space that a file really takes.
+    pub(crate) fn allocated_bytes(&self, file: &DiskFile) -> Result<u64, DiskError> {
+        let metadata = file.on(file.file.metadata(), "inspect", 0)?;
+        Ok(std::os::unix::fs::MetadataExt::blocks(&metadata) * 512)
+    }
+
     fn opened(
         &self,
         options: &OpenOptions,

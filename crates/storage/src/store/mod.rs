@@ -86,15 +86,16 @@ pub struct CheckpointAdvice {
 /// The work of [`StateStore::compact`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MergeStatus {
-    /// Rises while a merge makes progress.
+    /// One of these two rises while a step makes progress.
     pub read_bytes: u64,
+    pub sampled_rows: u64,
     /// The rows that wait for a merge, before compression.
     pub backlog_bytes: u64,
     /// The estimated space of replaced and deleted rows.
     pub garbage_bytes: u64,
     /// Space in use besides [`StateStore::disk_bytes`]: the reserve, and unfinished tables.
     pub extra_bytes: u64,
-    /// Whether checkpoints wait for merges.
+    /// Whether a write or a checkpoint waits for merges that make progress.
     pub holds_writes: bool,
     /// Whether open views keep replaced tables, although the disk needs their space.
     pub needs_views_closed: bool,
@@ -210,10 +211,19 @@ pub trait StateStore: Clone + Send + Sync + 'static {
     }
 
     /// Does a part of the work that keeps reads fast and frees space. Returns whether there may be
-    /// more of it. Also deletes the files that only closed views used.
+    /// more of it. Then call it again, because writes may wait for that. Also deletes the files
+    /// that only closed views used.
     fn compact(&self) -> Result<bool, StoreError> {
         Ok(false)
     }
+
+    /// Whether [`StateStore::compact`] lags, so that a write may wait for it.
+    fn slows_writes(&self) -> bool {
+        false
+    }
+
+    /// Waits until [`StateStore::compact`] can keep up with rows of this size.
+    fn wait_for_merges(&self, _bytes: usize) {}
 
     /// Without a pacer, compactions never pause.
     fn set_compaction_pacer(&self, _pacer: Box<dyn CompactionPacer>) {}

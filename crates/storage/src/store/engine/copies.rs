@@ -1,6 +1,6 @@
 //! Adds and removes the rows of a replica as whole tables.
 
-use super::merge::{Extent, LEVELS, file_bytes, overlapping};
+use super::merge::{Claim, Extent, LEVELS, file_bytes, overlapping};
 use super::output::Output;
 use super::table::{ListedTable, Run, Table};
 use super::tables::{Change, Tables};
@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::thread::JoinHandle;
 
-/// Less than this part of a table is not worth the interruption of a merge.
+/// Less than this part of a table is not worth a change of the list.
 const DROPPED_PART_MIN: u64 = 8;
 
 /// Rows with rising keys that a thread writes into tables. Nothing sees them before
@@ -59,14 +59,16 @@ impl Load {
         let (from, to) = (first.first_key().to_vec(), [last.last_key(), &[0]].concat());
         let engine = &*self.engine;
         let mut last_number = lock(&engine.last_number);
-        let _merges = engine.merges.interrupt();
-        let listed = match engine.make_place(&from, &to) {
+        let claim = lock(&engine.merges.claim);
+        let listed = match engine.make_place(&from, &to, &claim) {
             Ok(Some(mut change)) => {
                 change.added.extend(run);
                 engine.change(change)
             }
             // Like a checkpoint, the rows then replace older ones.
             Ok(None) | Err(StoreError::Damaged(_) | StoreError::DiskFull(_)) => {
+                drop(claim);
+                engine.wait_for_place(&last_number)?;
                 *last_number += 1;
                 let renumber = |table: Arc<Table>| {
                     let new = engine
@@ -101,14 +103,25 @@ impl std::fmt::Debug for Load {
 }
 
 impl Engine {
-    /// The change after which no table of the last level spans these keys. `None` if any table has
-    /// a row or a tombstone among them.
-    fn make_place(&self, from: &[u8], to: &[u8]) -> Result<Option<Change>, StoreError> {
+    /// The change after which no table of one level spans these keys: the last level, unless the
+    /// running step works there. `None` if any table has a row or a tombstone among them.
+    fn make_place(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        claim: &Claim,
+    ) -> Result<Option<Change>, StoreError> {
         let tables = self.tables();
         if tables.rows(from, to).next().transpose()?.is_some() {
             return Ok(None);
         }
-        let removed = overlapping(&tables.runs[0], from, from).to_vec();
+        let spanning = |level: usize| overlapping(&tables.runs[level], from, from);
+        let is_free = |level: &usize| {
+            let is_claimed = |table: &Arc<Table>| claim.has_table(*level, table);
+            !claim.covers(*level, from, to) && !spanning(*level).iter().any(is_claimed)
+        };
+        let level = (0..LEVELS).find(is_free).expect("a step works in at most two levels");
+        let removed = spanning(level).to_vec();
         let mut output = Output::new(self, self.space().floor());
         let mut is_before = true;
         for row in MvccStream::new(removed.iter().flat_map(|table| table.iter())) {
@@ -118,17 +131,18 @@ impl Engine {
             }
             output.add(row)?;
         }
-        Ok(Some(Change { removed, added: output.take()?, run: Some(0), keeps_rows: false }))
+        Ok(Some(Change { removed, added: output.take()?, run: Some(level), keeps_rows: false }))
     }
 
     pub(super) fn has_tables_within(&self, prefix: &[u8]) -> bool {
-        file_bytes(&droppable(&self.tables(), prefix))
+        let claim = lock(&self.merges.claim);
+        file_bytes(&droppable(&self.tables(), prefix, &claim))
             > self.options.table_bytes.0 / DROPPED_PART_MIN
     }
 
     pub(super) fn drop_tables_within(&self, prefix: &[u8]) -> Result<(), StoreError> {
-        let _merges = self.merges.interrupt();
-        let removed = droppable(&self.tables(), prefix);
+        let claim = lock(&self.merges.claim);
+        let removed = droppable(&self.tables(), prefix, &claim);
         let dropped =
             self.change(Change { removed, added: Vec::new(), run: None, keeps_rows: false });
         self.rows.remove_range(prefix, &prefix_end(prefix));
@@ -136,16 +150,18 @@ impl Engine {
     }
 }
 
-/// The tables that have only keys with this prefix, and hide no row of a table that stays.
-fn droppable(tables: &Tables, prefix: &[u8]) -> Vec<Arc<Table>> {
+/// The tables that have only keys with this prefix, and hide no row of a table that stays. Those of
+/// the running step stay.
+fn droppable(tables: &Tables, prefix: &[u8], claim: &Claim) -> Vec<Arc<Table>> {
     let end = prefix_end(prefix);
     let mut dropped = Vec::new();
     let mut kept: Vec<Run> = Vec::with_capacity(LEVELS);
-    for run in &tables.runs {
+    for (at, run) in tables.runs.iter().enumerate() {
         let (inside, others) = overlapping(run, prefix, &end).iter().cloned().partition(|table| {
             let (first, last) = (table.first_key(), table.last_key());
             first.starts_with(prefix)
                 && last.starts_with(prefix)
+                && !claim.has_table(at, table)
                 && kept.iter().all(|older| overlapping(older, first, last).is_empty())
         });
         kept.push(others);

@@ -7,7 +7,7 @@
 //! |---|---|
 //! | `table`, `output`, `sizing` | one table; writing new ones; their sizes |
 //! | `tables`, `gaps`; `list` | the list of tables, which reads use; its file |
-//! | `merge`, `space` | the steps of [`StateStore::compact`], and the space for them |
+//! | `merge`, `space`, `reserve` | the steps of [`StateStore::compact`], and the space for them |
 //! | `copies` | the rows of a replica as whole tables |
 //! | `closed`, `verify`, `fjall` | reading a store without changing it |
 
@@ -21,6 +21,7 @@ mod list;
 mod merge;
 mod options;
 mod output;
+mod reserve;
 mod sizing;
 mod space;
 mod table;
@@ -40,7 +41,8 @@ use list::ListFile;
 use lsm_tree::{SeqNo, TableId};
 use merge::{LEVELS, Merges};
 use output::Output;
-use space::{Reserve, Space};
+use reserve::Reserve;
+use space::Space;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
@@ -168,6 +170,8 @@ impl Engine {
         let moved = BTreeSet::from_iter(change.added.iter().map(|table| table.id()));
         let removed = change.removed.into_iter().filter(|table| !moved.contains(&table.id()));
         lock(&self.unlisted).extend(removed.inspect(|table| table.delete_on_drop()));
+        drop(list);
+        self.renew_price();
         Ok(())
     }
 
@@ -233,8 +237,8 @@ impl StateStore for EngineStore {
         let engine = &*self.0;
         // After damage, no merge does that.
         engine.delete_unused();
-        engine.wait_for_merges()?;
         let mut number = lock(&engine.last_number);
+        engine.wait_for_place(&number)?;
         *number += 1;
         let mut keys = WrittenKeys::default();
         let mut output = Output::new(engine, 0);
@@ -276,6 +280,14 @@ impl StateStore for EngineStore {
         self.0.merge_next()
     }
 
+    fn slows_writes(&self) -> bool {
+        self.0.merges.brake.is_on()
+    }
+
+    fn wait_for_merges(&self, bytes: usize) {
+        self.0.merges.brake.admit(bytes as u64);
+    }
+
     fn set_compaction_pacer(&self, pacer: Box<dyn CompactionPacer>) {
         *lock(&self.0.merges.pacer) = Some(pacer);
     }
@@ -289,7 +301,7 @@ impl StateStore for EngineStore {
     }
 
     fn stop_compacting(&self) {
-        self.0.merges.is_stopped.store(true, Relaxed);
+        self.0.merges.stop();
     }
 
     fn view(&self) -> Result<EngineView, StoreError> {

@@ -81,11 +81,6 @@ impl Tables {
         self.runs.iter().flatten()
     }
 
-    /// Each table with the number of its run.
-    pub(super) fn with_runs(&self) -> impl Iterator<Item = (usize, &Arc<Table>)> {
-        self.runs.iter().enumerate().flat_map(|(at, run)| run.iter().map(move |table| (at, table)))
-    }
-
     pub(super) fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         let row = find_in(&self.runs, key)?.filter(|row| !row.is_tombstone());
         // A slice would keep its whole block in memory, outside of any limit.

@@ -235,6 +235,10 @@ impl<S: StateStore> StateStore for RecentStore<S> {
     }
 
     fn write(&self, batch: WriteBatch) -> Result<(), StoreError> {
+        if self.engine.slows_writes() {
+            let bytes_of = |row: &Row| row.key().len() + row.value().map_or(0, <[u8]>::len);
+            self.engine.wait_for_merges(batch.rows.iter().map(bytes_of).sum());
+        }
         let mut layers = self.change();
         for row in batch.rows {
             if row.value().is_none() && layout::is_row_of_key(row.key()) {
@@ -294,6 +298,10 @@ impl<S: StateStore> StateStore for RecentStore<S> {
 
     fn compact(&self) -> Result<bool, StoreError> {
         self.engine.compact()
+    }
+
+    fn slows_writes(&self) -> bool {
+        self.engine.slows_writes()
     }
 
     fn set_compaction_pacer(&self, pacer: Box<dyn CompactionPacer>) {

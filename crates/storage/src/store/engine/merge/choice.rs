@@ -44,9 +44,11 @@ pub(super) struct Conditions {
 pub(super) type Owed = [u64; LEVELS];
 
 /// The rows of `upper` and `lower` form new tables in the run `target`, which has `lower`.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Merge<T> {
+    /// Tables of the run `source`, and of those that follow it.
     pub(super) upper: Vec<Vec<T>>,
+    pub(super) source: usize,
     pub(super) lower: Vec<T>,
     pub(super) target: usize,
     /// After this merge.
@@ -115,21 +117,35 @@ fn merge_checkpoints<T: Extent>(
     if checkpoints.len() < runs_min && bytes < 2 * RUNS_DUE as u64 * table_bytes {
         return None;
     }
-    let merge_oldest = |count| {
-        let mut merge = Merge::of(checkpoints[..count].to_vec(), runs, target, conditions)?;
+    let merge_down = |upper| {
+        let mut merge = Merge::of(upper, LEVELS, runs, target, conditions)?;
         merge.owed = [merge.upper.iter().map(|run| row_bytes(run)).sum::<u64>() / 2 * 3; LEVELS];
         Some(merge)
     };
     let is_worth_it = bytes
         >= levels.bytes[target].saturating_sub(table_bytes / SMALL_PART) / CHECKPOINTS_PART_MIN;
-    let count_max = if is_worth_it { checkpoints.len().min(MERGED_RUNS_MAX) } else { 0 };
-    (1..=count_max).rev().find_map(merge_oldest).or_else(|| merge_newest(runs, conditions))
+    if !is_worth_it {
+        return merge_newest(runs, LEVELS, conditions);
+    }
+    let oldest_runs = |count| merge_down(checkpoints[..count].to_vec());
+    // A run that is larger than the room would otherwise hold up all later ones.
+    let first_tables = |count| merge_down(vec![checkpoints[0][..count].to_vec()]);
+    let run_counts = 1..=checkpoints.len().min(MERGED_RUNS_MAX);
+    let table_counts = 1..checkpoints[0].len().min(MERGED_RUNS_MAX);
+    (run_counts.rev().find_map(oldest_runs))
+        .or_else(|| table_counts.rev().find_map(first_tables))
+        .or_else(|| merge_newest(runs, LEVELS, conditions))
 }
 
-/// Merges the newest checkpoints among themselves, up to the first one that is much larger.
-pub(super) fn merge_newest<T: Extent>(runs: &[Vec<T>], conditions: Conditions) -> Option<Merge<T>> {
+/// Merges the newest checkpoints among themselves, up to the first one that is much larger, and at
+/// most up to the run `oldest`.
+pub(super) fn merge_newest<T: Extent>(
+    runs: &[Vec<T>],
+    oldest: usize,
+    conditions: Conditions,
+) -> Option<Merge<T>> {
     let (mut count, mut bytes) = (0, 0);
-    for run in runs[LEVELS..].iter().rev().take(MERGED_RUNS_MAX) {
+    for run in runs.iter().skip(oldest).rev().take(MERGED_RUNS_MAX) {
         let own = file_bytes(run);
         if (count >= 2 && own > 2 * bytes) || bytes + own > conditions.room {
             break;
@@ -139,6 +155,7 @@ pub(super) fn merge_newest<T: Extent>(runs: &[Vec<T>], conditions: Conditions) -
     let target = runs.len() - count;
     (count >= 2).then(|| Merge {
         upper: runs[target..].to_vec(),
+        source: target,
         lower: Vec::new(),
         target,
         owed: conditions.owed,
@@ -169,7 +186,8 @@ fn merge_level<T: Extent>(
     {
         (end, bytes) = (end + 1, bytes + next.row_bytes());
     }
-    let mut merge = Merge::of(vec![upper[first..end].to_vec()], runs, level - 1, conditions)?;
+    let mut merge =
+        Merge::of(vec![upper[first..end].to_vec()], level, runs, level - 1, conditions)?;
     merge.owed[level] = merge.owed[level].saturating_sub(bytes);
     Some(merge)
 }
@@ -178,6 +196,7 @@ impl<T: Extent> Merge<T> {
     /// `None` if there is no room for it.
     fn of(
         upper: Vec<Vec<T>>,
+        source: usize,
         runs: &[Vec<T>],
         target: usize,
         conditions: Conditions,
@@ -190,7 +209,7 @@ impl<T: Extent> Merge<T> {
         let lower =
             with_neighbors(&runs[target], first, last, if is_small { small_bytes } else { 0 })
                 .to_vec();
-        let merge = Merge { upper, lower, target, owed };
+        let merge = Merge { upper, source, lower, target, owed };
         // The lower tables are replaced one by one, but the upper ones stay until the end.
         let upper_bytes: u64 = merge.upper.iter().map(|run| file_bytes(run)).sum();
         let needed = upper_bytes + file_bytes(&merge.lower).min(2 * table_bytes);

@@ -2,7 +2,7 @@
 //!
 //! The sizes of the levels do not show it: a tombstone or a short value can replace a long one.
 
-use super::choice::{Extent, overlapping};
+use super::choice::{Extent, file_bytes, overlapping};
 use crate::store::StoreError;
 use crate::store::engine::output::bytes_of;
 use crate::store::engine::store_error;
@@ -49,9 +49,33 @@ enum Fate {
     Garbage(u64),
 }
 
+/// What the search for garbage needs to know of a table.
+pub(super) trait Estimated: Extent {
+    fn findings(&self) -> &Findings;
+    /// Whether its file would stay after it is replaced.
+    fn is_in_view(&self) -> bool;
+}
+
+impl Estimated for Arc<Table> {
+    fn findings(&self) -> &Findings {
+        &self.findings
+    }
+
+    fn is_in_view(&self) -> bool {
+        Arc::strong_count(self) > 1
+    }
+}
+
 impl Findings {
-    pub(super) fn garbage_bytes(&self) -> u64 {
+    fn garbage_bytes(&self) -> u64 {
         self.garbage_bytes.load(Relaxed)
+    }
+
+    /// The sample has seen the first `written_rows` rows.
+    pub(super) fn record(&self, garbage_bytes: u64, shrunk_bytes: u64, written_rows: u64) {
+        self.garbage_bytes.store(garbage_bytes, Relaxed);
+        self.shrunk_bytes.store(shrunk_bytes, Relaxed);
+        self.stamp.store(written_rows + 1, Relaxed);
     }
 
     pub(super) fn expire(&self) {
@@ -60,8 +84,17 @@ impl Findings {
 }
 
 /// The size of a table without its garbage, with a quarter more for the error of the estimate.
-pub(super) fn remaining_bytes(table: &Arc<Table>) -> u64 {
-    table.file_bytes().saturating_sub(table.findings.garbage_bytes()) / 4 * 5
+pub(super) fn remaining_bytes(table: &impl Estimated) -> u64 {
+    table.file_bytes().saturating_sub(table.findings().garbage_bytes()) / 4 * 5
+}
+
+pub(super) fn total_bytes(runs: &[Vec<impl Estimated>]) -> u64 {
+    runs.iter().flatten().map(|table| table.findings().garbage_bytes()).sum()
+}
+
+/// Each table with the number of its run.
+fn with_runs<T>(runs: &[Vec<T>]) -> impl Iterator<Item = (usize, &T)> {
+    runs.iter().enumerate().flat_map(|(at, run)| run.iter().map(move |table| (at, table)))
 }
 
 /// A row is garbage if a newer run has its key, and a tombstone also if no older one does.
@@ -105,48 +138,47 @@ impl<I: Iterator<Item = Result<InternalValue, StoreError>>> Sieve<'_, I> {
 }
 
 /// The table with the largest share of garbage, among those that are worth it and allowed.
-pub(super) fn choose(
-    tables: &Tables,
+pub(super) fn choose<T: Estimated>(
+    runs: &[Vec<T>],
     need: Need,
     table_bytes: u64,
-    is_allowed: impl Fn(&Arc<Table>) -> bool,
-) -> Option<(usize, Arc<Table>)> {
+    is_allowed: impl Fn(&T) -> bool,
+) -> Option<(usize, &T)> {
     // The least garbage, as parts of the table itself and of a full one.
     let (own_part, full_part) = match need {
         Need::Low => (3, 16),
         Need::Usual => (6, 256),
         Need::Urgent => (16, 1024),
     };
-    let is_worth_it = |table: &Arc<Table>| {
-        let Findings { garbage_bytes, shrunk_bytes, .. } = &table.findings;
+    let is_worth_it = |table: &T| {
+        let Findings { garbage_bytes, shrunk_bytes, .. } = table.findings();
         let bytes = if need == Need::Low { shrunk_bytes } else { garbage_bytes }.load(Relaxed);
         bytes > (table.file_bytes() / own_part).max(table_bytes / full_part)
     };
-    let candidates =
-        tables.with_runs().filter(|(_, table)| is_worth_it(table) && is_allowed(table));
-    let best = candidates
-        .max_by_key(|(_, table)| (table.findings.garbage_bytes() << 10) / table.file_bytes());
-    best.map(|(run, table)| (run, Arc::clone(table)))
+    let candidates = with_runs(runs).filter(|(_, table)| is_worth_it(table) && is_allowed(table));
+    candidates
+        .max_by_key(|(_, table)| (table.findings().garbage_bytes() << 10) / table.file_bytes())
 }
 
 /// The tables whose estimates may be too low.
-pub(super) fn outdated(
-    tables: &Tables,
+pub(super) fn outdated<T: Estimated>(
+    runs: &[Vec<T>],
     need: Need,
     written_rows: u64,
-) -> Vec<(usize, &Arc<Table>)> {
-    let replaceable_rows = tables.totals.file_bytes / UNNOTICED_PART / CHUNK_BYTES as u64;
+) -> Vec<(usize, &T)> {
+    let store_bytes: u64 = runs.iter().map(|run| file_bytes(run)).sum();
+    let replaceable_rows = store_bytes / UNNOTICED_PART / CHUNK_BYTES as u64;
     // Even the longest rows must be many before they matter to many tables.
     let rows_max = if need == Need::Urgent {
         replaceable_rows / UNNOTICED_PART
     } else {
-        replaceable_rows.max(tables.iter().count() as u64 / 8)
+        replaceable_rows.max(with_runs(runs).count() as u64 / 8)
     };
-    let is_outdated = |table: &Table| match table.findings.stamp.load(Relaxed) {
+    let is_outdated = |table: &T| match table.findings().stamp.load(Relaxed) {
         0 => true,
         stamp => stamp + rows_max <= written_rows,
     };
-    tables.with_runs().filter(|(_, table)| is_outdated(table)).collect()
+    with_runs(runs).filter(|(_, table)| is_outdated(table)).collect()
 }
 
 /// `tables` must have at least the first `written_rows` rows.
@@ -155,6 +187,7 @@ pub(super) fn estimate(
     run: usize,
     tables: &Tables,
     written_rows: u64,
+    note_sampled: impl Fn(u64),
 ) -> Result<(), StoreError> {
     let is_covered = tables.runs[run + 1..]
         .iter()
@@ -163,15 +196,14 @@ pub(super) fn estimate(
     if is_covered || table.tombstone_count() > 0 {
         let samples = sample(table).map_err(|error| store_error("reading rows", error))?;
         for (row, row_bytes, weight) in samples {
+            note_sampled(row_bytes);
             if let Fate::Garbage(newer_bytes) = fate_of(&row, run, tables)? {
                 garbage_bytes += weight;
                 shrunk_bytes += weight * row_bytes.saturating_sub(newer_bytes) / row_bytes;
             }
         }
     }
-    table.findings.garbage_bytes.store(garbage_bytes, Relaxed);
-    table.findings.shrunk_bytes.store(shrunk_bytes, Relaxed);
-    table.findings.stamp.store(written_rows + 1, Relaxed);
+    table.findings.record(garbage_bytes, shrunk_bytes, written_rows);
     Ok(())
 }
 

@@ -1,57 +1,56 @@
-//! Keeps reads fast and frees space, in small steps (docs/decisions/0029-garbage.md).
+//! Keeps reads fast and frees space, in steps (docs/decisions/0029-garbage.md).
 //!
 //! | Module | Content |
 //! |---|---|
+//! | `plan` | the kind of the next step, the rules for a tight disk, and the price of writes |
 //! | `choice` | which tables are merged next |
 //! | `garbage` | which table is rewritten without its garbage |
 //! | `rewrite` | runs either kind of step |
-//! | `pacing` | when merges pause, and when checkpoints do |
+//! | `claim` | the tables that other threads must leave to the running step |
+//! | `brake`, `pacing` | when writes wait; when merges and checkpoints do |
 
+mod brake;
 mod choice;
+mod claim;
 mod garbage;
+#[cfg(test)]
+mod model;
 pub(super) mod pacing;
+pub(super) mod plan;
 mod rewrite;
 
-use super::output::PART_BYTES;
-use super::space::Space;
-use super::table::Table;
+use super::tables::Tables;
 use super::{Engine, disk_full, lock};
 use crate::store::{CompactionPacer, MergeStatus, StoreError};
-use choice::{Conditions, Owed};
+use brake::Brake;
 use flotilla_types::Rng;
 use garbage::Need;
+use plan::{History, Situation, Step};
 use rewrite::Stop;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::{Arc, Mutex};
 
 pub(super) use choice::{Extent, LEVELS, file_bytes, overlapping};
+pub(super) use claim::Claim;
 pub(super) use garbage::Findings;
 
-/// With space for fewer tables, garbage is removed during writes too, or even before any merge.
-const SHORT_TABLES: u64 = 16;
-const URGENT_TABLES: u64 = 3;
-/// The tables that one step samples: at low need, beside known garbage, and otherwise.
-const SAMPLED_TABLES_MIN: usize = 2;
-const SAMPLED_TABLES_USUAL: usize = 4;
-const SAMPLED_TABLES_MAX: usize = 64;
-
-/// What other threads share with the one that merges.
+/// What other threads share with the one that merges. Locks are taken in the order of the fields.
 #[derive(Default)]
 pub(super) struct Merges {
-    /// Only its holder removes tables or changes levels, so the runs of a step keep their numbers.
+    /// Its holder runs steps.
     state: Mutex<State>,
+    /// While a thread holds it, no step begins. That thread may remove tables and change levels,
+    /// except those of the claim.
+    pub(super) claim: Mutex<Claim>,
+    pub(super) brake: Brake,
     pub(super) pacer: Mutex<Option<Box<dyn CompactionPacer>>>,
-    pub(super) is_stopped: AtomicBool,
-    /// The threads that need `state` at once.
-    interruptions: AtomicUsize,
-    /// Whether a step runs, or the last one has asked for another.
-    pub(super) is_working: AtomicBool,
-    holds_writes: AtomicBool,
+    is_stopped: AtomicBool,
     needs_views_closed: AtomicBool,
     /// By checkpoints, since the start.
     written_rows: AtomicU64,
     read_bytes: AtomicU64,
+    sampled_rows: AtomicU64,
     backlog_bytes: AtomicU64,
     garbage_bytes: AtomicU64,
     reserved_bytes: AtomicU64,
@@ -60,34 +59,23 @@ pub(super) struct Merges {
 }
 
 #[derive(Default)]
-pub(super) struct State {
-    owed: Owed,
-    /// The written rows when a step has last found no work. Until there are more, it is idle.
-    rested_at: Option<u64>,
-    shortage: Option<Shortage>,
+struct State {
+    history: History,
     searches: u64,
 }
 
-/// A step ran out of space. Each attempt fills the disk, so the next one waits for a change.
-#[derive(Clone, Copy)]
-struct Shortage {
-    written_rows: u64,
-    usable_bytes: u64,
-    reserved_bytes: u64,
-}
-
 impl Merges {
-    /// Ends the running step, and holds up the next one.
-    pub(super) fn interrupt(&self) -> MutexGuard<'_, State> {
-        self.interruptions.fetch_add(1, Relaxed);
-        let mut state = lock(&self.state);
-        self.interruptions.fetch_sub(1, Relaxed);
-        state.shortage = None;
-        state
+    pub(super) fn stop(&self) {
+        self.is_stopped.store(true, Relaxed);
+        self.set_merging(false);
     }
 
-    fn must_end(&self) -> bool {
-        self.is_stopped.load(Relaxed) || self.interruptions.load(Relaxed) > 0
+    fn is_stopped(&self) -> bool {
+        self.is_stopped.load(Relaxed)
+    }
+
+    pub(super) fn set_merging(&self, is_merging: bool) {
+        self.brake.update(|account| account.set_merging(is_merging && !self.is_stopped()));
     }
 
     /// Readers must see the rows already.
@@ -95,208 +83,167 @@ impl Merges {
         self.written_rows.fetch_add(rows, Release);
     }
 
-    fn note_work(&self, read_bytes: u64, written_bytes: u64) {
-        self.read_bytes.fetch_add(read_bytes, Relaxed);
+    fn note_read(&self, bytes: u64) {
+        self.read_bytes.fetch_add(bytes, Relaxed);
+        self.brake.update(|account| account.note_merged(bytes));
+    }
+
+    fn note_sampled(&self, row_bytes: u64) {
+        self.sampled_rows.fetch_add(1, Relaxed);
+        self.brake.update(|account| account.note_merged(row_bytes));
+    }
+
+    fn note_written(&self, bytes: u64) {
         if let Some(pacer) = &mut *lock(&self.pacer) {
-            pacer.note_written(written_bytes);
+            pacer.note_written(bytes);
         }
     }
 
     pub(super) fn status(&self) -> MergeStatus {
         MergeStatus {
             read_bytes: self.read_bytes.load(Relaxed),
+            sampled_rows: self.sampled_rows.load(Relaxed),
             backlog_bytes: self.backlog_bytes.load(Relaxed),
             garbage_bytes: self.garbage_bytes.load(Relaxed),
             extra_bytes: self.reserved_bytes.load(Relaxed) + self.output_bytes.load(Relaxed),
-            holds_writes: self.holds_writes.load(Relaxed),
+            holds_writes: self.brake.holds_writes(),
             needs_views_closed: self.needs_views_closed.load(Relaxed),
         }
     }
 }
 
 impl Engine {
-    /// Runs one step. Returns whether another should follow at once.
+    /// Rewrites some tables. Returns whether another call should follow at once: until one returns
+    /// something else, writes may wait for it.
     pub(super) fn merge_next(&self) -> Result<bool, StoreError> {
         let merges = &self.merges;
-        if merges.must_end() {
-            std::thread::yield_now();
-            return Ok(!merges.is_stopped.load(Relaxed));
+        let mut state = lock(&merges.state);
+        if merges.is_stopped() {
+            return Ok(false);
         }
         self.delete_unused();
-        let mut state = lock(&merges.state);
-        if state.shortage.is_some() && self.garbage_would_admit_puts() {
-            lock(&self.reserve).release();
-        }
-        let (rows, space) = (merges.written_rows.load(Acquire), self.space());
         let table_bytes = self.options.table_bytes.0;
-        let is_short = self.need(space, false) != Need::Low;
+        let is_short = plan::need(self.space(), table_bytes) != Need::Low;
         merges.needs_views_closed.store(is_short && self.has_old_views(), Relaxed);
-        let reserved_bytes = lock(&self.reserve).bytes;
-        if state.shortage.is_some_and(|then| {
-            then.written_rows == rows
-                && then.reserved_bytes == reserved_bytes
-                && space.usable < then.usable_bytes + table_bytes / 4
-        }) {
-            // Samples need no space, and may show enough garbage to release the reserve.
-            let sampled = self.renew_estimates(SAMPLED_TABLES_MAX, &mut state, Need::Urgent, rows);
-            self.count_backlog();
-            return Err(if let Err(Stop::Failed(error)) = sampled { error } else { disk_full() });
-        }
-        merges.is_working.store(true, Relaxed);
         self.count_backlog();
-        let result = match self.run_step(&mut state, rows, space) {
+        self.renew_price();
+        merges.set_merging(true);
+        let result = match self.run_steps(&mut state) {
             Ok(has_more) => Ok(has_more),
-            Err(Stop::Interrupted) => Ok(!merges.is_stopped.load(Relaxed)),
+            Err(Stop::Stopped) => Ok(false),
             Err(Stop::Failed(error)) => Err(error),
         };
-        let space_after = self.space();
-        state.shortage = matches!(result, Err(StoreError::DiskFull(_))).then(|| Shortage {
-            written_rows: rows,
-            usable_bytes: space.usable.min(space_after.usable),
-            reserved_bytes,
-        });
-        let store_bytes = self.tables().totals.file_bytes;
-        lock(&self.reserve).adapt(&self.disk, space_after, store_bytes, table_bytes);
-        if !matches!(result, Ok(true)) {
-            state.rested_at = Some(rows);
-            merges.is_working.store(false, Relaxed);
+        let has_more = matches!(result, Ok(true));
+        merges.set_merging(has_more);
+        let (space, store_bytes) = (self.space(), self.tables().totals.file_bytes);
+        lock(&self.reserve).adapt(&self.disk, space, store_bytes, table_bytes);
+        if !has_more {
             self.count_backlog();
         }
-        self.note_relief();
         result
     }
 
-    /// Whether puts are refused, but would pass without the garbage and the reserve. For less,
-    /// the reserve is kept until keys are deleted.
-    fn garbage_would_admit_puts(&self) -> bool {
-        let space = self.space();
-        let garbage_bytes = self.merges.garbage_bytes.load(Relaxed);
-        garbage_bytes > 0
-            && !space.resumes_puts(0)
-            && space.resumes_puts(garbage_bytes + lock(&self.reserve).bytes)
+    /// Follows the plan up to its first rewrite, or its second search for garbage.
+    fn run_steps(&self, state: &mut State) -> Result<bool, Stop> {
+        let mut has_sampled = false;
+        loop {
+            let mut claim = lock(&self.merges.claim);
+            let (tables, now) = self.observe(state.history, has_sampled);
+            let step = plan::next_step(&tables.runs, &now);
+            *claim = Claim::of(&step);
+            drop(claim);
+
+            let after_success = step.after_success(&now);
+            let cleaned_bytes_end = step.cleaned_bytes_end();
+            let rewritten = match step {
+                Step::ReleaseReserve => {
+                    lock(&self.reserve).release();
+                    continue;
+                }
+                Step::Sample { .. } if has_sampled => return Ok(true),
+                Step::Sample { tables: count, need } => {
+                    state.searches += 1;
+                    self.renew_estimates(&tables, count, need, now.written_rows, state.searches)?;
+                    has_sampled = true;
+                    continue;
+                }
+                Step::WaitForSpace => return Err(disk_full().into()),
+                Step::Rest => {
+                    state.history = after_success;
+                    return Ok(false);
+                }
+                Step::Clean { run, tables: old } => rewrite::clean(self, tables, run, old),
+                Step::Merge { merge, kept_free } => {
+                    let (older, target) = (tables.runs[..merge.target].to_vec(), merge.target);
+                    // It would keep the files that the merge replaces.
+                    drop(tables);
+                    rewrite::merge(self, merge, older, Some(target), kept_free)
+                }
+            };
+            *lock(&self.merges.claim) = Claim::default();
+            self.delete_unused();
+            match rewritten {
+                Ok(()) => state.history = after_success,
+                Err(Stop::Failed(StoreError::DiskFull(_))) => {
+                    let (tables, space) = (self.tables(), self.space());
+                    state.history =
+                        History::after_shortage(&now, cleaned_bytes_end, &tables.runs, space);
+                }
+                Err(_) => {}
+            }
+            return rewritten.map(|()| true);
+        }
     }
 
-    fn run_step(&self, state: &mut State, rows: u64, space: Space) -> Result<bool, Stop> {
-        let is_idle = state.rested_at == Some(rows);
-        let need = if state.shortage.is_some() { Need::Urgent } else { self.need(space, is_idle) };
-        // With little room, a merge takes few checkpoints, and rewrites a whole level for them. So
-        // they pile up while garbage makes room, although each one slows the search for it.
-        let runs_max = if space.accepts_puts() { 2 * pacing::RUNS_SLOW } else { pacing::RUNS_SLOW };
-        let has_many_runs = self.tables().checkpoints() >= runs_max;
-        let is_garbage_first = need == Need::Urgent && (!has_many_runs || state.shortage.is_some());
-        if is_garbage_first && self.free_garbage(state, need, rows)? {
-            return Ok(true);
-        }
-        // A merge takes the space for puts only if it cannot wait, or they are refused anyway.
-        let spares_puts = !has_many_runs && space.accepts_puts();
-        let kept_free = if spares_puts { space.needed_for_puts() } else { space.floor() };
-        let conditions = self.conditions(space.free.saturating_sub(kept_free), is_idle, state);
-        let chosen = choice::choose(&self.tables().runs, conditions);
-        if let Some(merge) = chosen {
-            let owed = merge.owed;
-            rewrite::merge(self, merge, kept_free)?;
-            state.owed = owed;
-            return Ok(true);
-        }
-        let has_freed = !is_garbage_first && self.free_garbage(state, need, rows)?;
-        Ok(has_freed
-            || (need == Need::Urgent && !garbage::outdated(&self.tables(), need, rows).is_empty()))
+    fn observe(&self, history: History, has_sampled: bool) -> (Arc<Tables>, Situation) {
+        // In this order, the tables have at least these rows.
+        let written_rows = self.merges.written_rows.load(Acquire);
+        let tables = self.tables();
+        let reserved_bytes = lock(&self.reserve).bytes;
+        let now = Situation {
+            space: self.space(),
+            table_bytes: self.options.table_bytes.0,
+            table_row_bytes: tables.totals.sizes(&self.options).table_bytes,
+            reserved_bytes,
+            written_rows,
+            has_old_views: self.has_old_views(),
+            has_sampled,
+            history,
+        };
+        (tables, now)
     }
 
-    fn conditions(&self, room: u64, is_idle: bool, state: &State) -> Conditions {
-        let table_bytes = self.tables().totals.sizes(&self.options).table_bytes;
-        // Small checkpoints are merged even on a full disk.
-        let room = room.max(PART_BYTES.min(self.space().usable / 4));
-        let is_space_short = !is_idle && self.need(self.space(), false) != Need::Low;
-        Conditions { table_bytes, room, is_idle, is_space_short, owed: state.owed }
-    }
-
-    fn need(&self, space: Space, is_idle: bool) -> Need {
-        let lacks = |tables: u64| space.lacks(tables * self.options.table_bytes.0);
-        if lacks(URGENT_TABLES) {
-            Need::Urgent
-        } else if is_idle || lacks(SHORT_TABLES) {
-            Need::Usual
-        } else {
-            Need::Low
-        }
+    /// Call this when the tables or the free space have changed.
+    pub(super) fn renew_price(&self) {
+        let price =
+            plan::price_of_writes(&self.tables().runs, self.space(), self.options.table_bytes.0);
+        self.merges.brake.update(|account| account.set_price(price));
     }
 
     fn has_old_views(&self) -> bool {
         file_bytes(&lock(&self.unlisted)) > 2 * self.options.table_bytes.0
     }
 
-    /// Returns whether it has found a table to clean.
-    fn free_garbage(&self, state: &mut State, need: Need, rows: u64) -> Result<bool, Stop> {
-        let (tables, table_bytes) = (self.tables(), self.options.table_bytes.0);
-        let mut room = self.space().usable;
-        if self.garbage_would_admit_puts() {
-            room += lock(&self.reserve).bytes;
-        }
-        // A table that a view keeps would take its space twice.
-        let has_old_views = self.has_old_views();
-        let is_allowed = |table: &Arc<Table>| {
-            garbage::remaining_bytes(table) <= room
-                && !(has_old_views && Arc::strong_count(table) > 1)
-        };
-        let choose = || garbage::choose(&tables, need, table_bytes, is_allowed);
-        let count = match need {
-            Need::Low => SAMPLED_TABLES_MIN,
-            _ if choose().is_some() => SAMPLED_TABLES_USUAL,
-            _ => SAMPLED_TABLES_MAX,
-        };
-        self.renew_estimates(count, state, need, rows)?;
-        choose().map_or(Ok(false), |(run, table)| self.clean(run, &table, need).map(|()| true))
-    }
-
+    /// Samples `count` of the outdated tables. Each `search` begins at another one.
     fn renew_estimates(
         &self,
+        tables: &Tables,
         count: usize,
-        state: &mut State,
         need: Need,
-        rows: u64,
+        written_rows: u64,
+        search: u64,
     ) -> Result<(), Stop> {
-        let tables = self.tables();
-        let mut outdated = garbage::outdated(&tables, need, rows);
-        state.searches += 1;
-        let first = Rng::new(state.searches).below(outdated.len() as u64 + 1);
+        let mut outdated = garbage::outdated(&tables.runs, need, written_rows);
+        let first = Rng::new(search).below(outdated.len() as u64 + 1);
         outdated.rotate_left(first as usize);
         for (run, table) in outdated.into_iter().take(count) {
-            if self.merges.must_end() {
-                return Err(Stop::Interrupted);
+            if self.merges.is_stopped() {
+                return Err(Stop::Stopped);
             }
-            garbage::estimate(table, run, &tables, rows)?;
+            let note_sampled = |bytes| self.merges.note_sampled(bytes);
+            garbage::estimate(table, run, tables, written_rows, note_sampled)?;
         }
         Ok(())
-    }
-
-    /// A table that becomes small takes its small neighbors along.
-    fn clean(&self, run: usize, table: &Arc<Table>, need: Need) -> Result<(), Stop> {
-        let (tables, remaining) = (self.tables(), garbage::remaining_bytes(table));
-        let joins = need != Need::Urgent && remaining < self.options.table_bytes.0 / 2;
-        let small_bytes = tables.totals.sizes(&self.options).table_bytes / choice::SMALL_PART;
-        let old = choice::with_neighbors(
-            &tables.runs[run],
-            table.first_key(),
-            table.last_key(),
-            if joins { small_bytes } else { 0 },
-        );
-        rewrite::clean(self, run, old.to_vec())
-    }
-
-    /// Frees places in the list while other merges fail, for lack of space or at a damaged table.
-    fn merge_newest(&self) -> Result<(), StoreError> {
-        let state = self.merges.interrupt();
-        let space = self.space();
-        let room = space
-            .free
-            .saturating_sub(space.floor())
-            .min(URGENT_TABLES * self.options.table_bytes.0);
-        let chosen =
-            choice::merge_newest(&self.tables().runs, self.conditions(room, false, &state));
-        let result = chosen.map(|merge| rewrite::merge(self, merge, space.floor()));
-        self.delete_unused();
-        if let Some(Err(Stop::Failed(error))) = result { Err(error) } else { Ok(()) }
     }
 
     fn count_backlog(&self) {
@@ -304,8 +251,6 @@ impl Engine {
         let table_bytes = tables.totals.sizes(&self.options).table_bytes;
         self.merges.reserved_bytes.store(lock(&self.reserve).bytes, Relaxed);
         self.merges.backlog_bytes.store(choice::backlog_bytes(&tables.runs, table_bytes), Relaxed);
-        self.merges
-            .garbage_bytes
-            .store(tables.iter().map(|table| table.findings.garbage_bytes()).sum(), Relaxed);
+        self.merges.garbage_bytes.store(garbage::total_bytes(&tables.runs), Relaxed);
     }
 }

@@ -1,75 +1,69 @@
 //! Who waits for whom: merges for the pacer while they are not urgent (decision 70), and
-//! checkpoints for merges that lag.
+//! checkpoints for a place in the list of tables. Writes wait at the [`brake`](super::brake).
 //!
 //! A paused merge holds no lock that a read or a checkpoint needs.
 
-use super::choice::{LEVELS, RUNS_DUE, file_bytes};
+use super::choice::{self, RUNS_DUE};
 use super::garbage::Need;
+use super::plan::{self, History, URGENT_TABLES};
+use super::rewrite::{self, Stop};
 use crate::store::StoreError;
 use crate::store::engine::{Engine, RUNS_END, disk_full, lock};
-use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
+use lsm_tree::SeqNo;
+use std::sync::MutexGuard;
 
 pub(in crate::store::engine) const RUNS_URGENT: usize = RUNS_DUE + 2;
-/// Reads look into all runs. For each one beyond these, a checkpoint pauses once.
-pub(in crate::store::engine) const RUNS_SLOW: usize = 64;
 /// With more, a checkpoint first merges the newest ones itself.
 const RUNS_SELF_MERGING: usize = 220;
-const PAUSE: Duration = Duration::from_millis(100);
-/// A write can wait for two checkpoints, and must not reach its timeout of 10 s.
-const PAUSES_MAX: usize = 40;
-/// After this many pauses, the node reports a backlog.
-const PAUSES_NOTICED: usize = 10;
 
 impl Engine {
     /// Blocks until the merge may continue or must end.
     pub(super) fn wait_for_pacer(&self) {
-        while !self.merges.must_end()
+        while !self.merges.is_stopped()
+            && !self.merges.brake.is_on()
             && self.tables().checkpoints() < RUNS_URGENT
-            && self.need(self.space(), false) == Need::Low
+            && plan::need(self.space(), self.options.table_bytes.0) == Need::Low
             && lock(&self.merges.pacer).as_mut().is_some_and(|pacer| pacer.pause())
         {}
     }
 
-    /// Call this before a checkpoint.
-    pub(in crate::store::engine) fn wait_for_merges(&self) -> Result<(), StoreError> {
-        let mut pauses = 0;
-        while self.merges.is_working.load(Relaxed)
-            && !self.merges.is_stopped.load(Relaxed)
-            && pauses < self.pause_count()
-        {
-            self.merges.holds_writes.fetch_or(pauses >= PAUSES_NOTICED, Relaxed);
-            #[expect(clippy::disallowed_methods, reason = "the simulation replaces the engine")]
-            std::thread::sleep(PAUSE);
-            pauses += 1;
-        }
-        self.note_relief();
+    /// Call this before a new run is added. The brake keeps large checkpoints from filling the
+    /// list, but small ones follow a timer, and merges may have failed for a long time.
+    pub(in crate::store::engine) fn wait_for_place(
+        &self,
+        last_number: &MutexGuard<'_, SeqNo>,
+    ) -> Result<(), StoreError> {
         if self.tables().checkpoints() < RUNS_SELF_MERGING {
             return Ok(());
         }
-        match self.merge_newest() {
-            Err(error @ StoreError::Io { .. }) => Err(error),
-            _ if self.tables().checkpoints() >= RUNS_END => Err(disk_full()),
-            // The list has places for some more runs.
-            _ => Ok(()),
+        // After other errors, the list may still have places.
+        if let Err(error @ StoreError::Io { .. }) = self.merge_newest(last_number) {
+            return Err(error);
         }
+        let has_place = || self.tables().checkpoints() < RUNS_END;
+        self.merges.brake.wait_for_merges(has_place);
+        if has_place() { Ok(()) } else { Err(disk_full()) }
     }
 
-    pub(super) fn note_relief(&self) {
-        if !self.merges.is_working.load(Relaxed) || self.pause_count() <= PAUSES_NOTICED {
-            self.merges.holds_writes.store(false, Relaxed);
-        }
-    }
-
-    fn pause_count(&self) -> usize {
-        let (tables, space) = (self.tables(), self.space());
-        let for_runs = (tables.checkpoints() + 1).saturating_sub(RUNS_SLOW).min(PAUSES_MAX);
-        // The merge of the checkpoints needs their space once more.
-        let waiting_bytes = tables.runs[LEVELS..].iter().map(|run| file_bytes(run)).sum();
-        let has_too_many = tables.checkpoints() >= 2 * RUNS_DUE && space.lacks(waiting_bytes);
-        let lacks_space =
-            space.accepts_puts() && (has_too_many || self.need(space, false) == Need::Urgent);
-        // While merges need the last space, slow writes are better than refused ones.
-        if lacks_space { PAUSES_MAX } else { for_runs }
+    /// Merges the newest checkpoints, beside the running step. The guard keeps them the newest.
+    pub(in crate::store::engine) fn merge_newest(
+        &self,
+        _last_number: &MutexGuard<'_, SeqNo>,
+    ) -> Result<(), StoreError> {
+        let claim = lock(&self.merges.claim);
+        let (tables, now) = self.observe(History::default(), false);
+        // The running step counts on the free space.
+        let tables_max = if claim.is_empty() { URGENT_TABLES } else { 1 };
+        let mut conditions =
+            plan::conditions(&now, now.space.free.saturating_sub(now.space.floor()), false);
+        conditions.room = conditions.room.min(tables_max * now.table_bytes);
+        let chosen = choice::merge_newest(&tables.runs, claim.first_free_checkpoint(), conditions);
+        let Some(merge) = chosen else { return Ok(()) };
+        let older = tables.runs[..merge.target].to_vec();
+        drop(tables);
+        // The end of the running step may change the numbers of the runs.
+        let result = rewrite::merge(self, merge, older, None, now.space.floor());
+        self.delete_unused();
+        if let Err(Stop::Failed(error)) = result { Err(error) } else { Ok(()) }
     }
 }

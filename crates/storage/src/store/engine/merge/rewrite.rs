@@ -18,10 +18,13 @@ use std::sync::Arc;
 const UNLISTED_TABLES_MAX: u64 = 4;
 /// From this part of the usual size on, a table ends with its replica.
 const REPLICA_PART_MIN: u64 = 8;
+/// Writes that wait for a step get their turn after it has read this much.
+const PROGRESS_BYTES: u64 = 64 << 10;
 
 /// Why a step has not reached its end.
 pub(super) enum Stop {
-    Interrupted,
+    /// The store closes.
+    Stopped,
     Failed(StoreError),
 }
 
@@ -34,13 +37,16 @@ impl From<StoreError> for Stop {
 struct Rewrite<'a> {
     engine: &'a Engine,
     output: Output<'a>,
-    target: usize,
+    /// See [`Change::run`].
+    target: Option<usize>,
     /// The tables that the output replaces.
     removed: Run,
     last_key: Option<UserKey>,
-    /// Since the last call of the pacer.
+    /// Since the last report of progress.
     read_bytes: u64,
     written_bytes: u64,
+    /// The bytes that it has read since the last call of the pacer.
+    paced_bytes: u64,
 }
 
 /// Ends tables where that makes their own merges cheap.
@@ -63,28 +69,34 @@ fn is_before(row: &Row, key: &[u8]) -> bool {
     !row.as_ref().is_ok_and(|row| *row.key.user_key >= *key)
 }
 
-/// Fails if it leaves less than `kept_free` bytes on the disk, unless it is very small.
-pub(super) fn merge(engine: &Engine, merge: Merge<Arc<Table>>, kept_free: u64) -> Result<(), Stop> {
+/// `older` has the runs below the target, and `run` gets the new tables: see [`Change::run`]. Fails
+/// if it leaves less than `kept_free` bytes on the disk, unless it is very small.
+pub(super) fn merge(
+    engine: &Engine,
+    merge: Merge<Arc<Table>>,
+    older: Vec<Run>,
+    run: Option<usize>,
+    kept_free: u64,
+) -> Result<(), Stop> {
     let is_move = merge.is_move();
     let Merge { upper, lower, target, .. } = merge;
     if is_move {
         return Ok(engine.change(Change {
             removed: upper.concat(),
             added: upper.concat(),
-            run: Some(target),
+            run,
             keeps_rows: true,
         })?);
     }
     let space = engine.space();
     let upper_bytes: u64 = upper.iter().flatten().map(Extent::file_bytes).sum();
     let is_small = upper_bytes + file_bytes(&lower) <= PART_BYTES;
-    let mut rewrite = Rewrite::new(engine, target, if is_small { 0 } else { kept_free });
+    let mut rewrite = Rewrite::new(engine, run, if is_small { 0 } else { kept_free });
     let table_bytes = rewrite.output.sizes.table_bytes;
     let usual_bytes = UNLISTED_TABLES_MAX * table_bytes;
     let unlisted_bytes_max =
         if space.lacks(upper_bytes + 2 * usual_bytes) { table_bytes / 2 } else { usual_bytes };
 
-    let older = engine.tables().runs[..target].to_vec();
     let below = older.last().filter(|_| target < LEVELS).map_or(&[][..], Vec::as_slice);
     let mut borders = Borders { below, spanned_bytes: 0, replica: None };
     let mut add = |rewrite: &mut Rewrite, row: Row| {
@@ -134,9 +146,13 @@ pub(super) fn merge(engine: &Engine, merge: Merge<Arc<Table>>, kept_free: u64) -
 }
 
 /// Replaces adjacent tables by one without their garbage. It frees space, so it may use almost all.
-pub(super) fn clean(engine: &Engine, run: usize, old: Run) -> Result<(), Stop> {
-    let tables = engine.tables();
-    let mut rewrite = Rewrite::new(engine, run, PART_BYTES);
+pub(super) fn clean(
+    engine: &Engine,
+    tables: Arc<Tables>,
+    run: usize,
+    old: Run,
+) -> Result<(), Stop> {
+    let mut rewrite = Rewrite::new(engine, Some(run), PART_BYTES);
     rewrite.output.frees_space = true;
     let (first, end) = (old[0].first_key(), [old[old.len() - 1].last_key(), &[0]].concat());
     let newer = tables.runs[run + 1..].iter().map(|run| overlapping(run, first, &end).to_vec());
@@ -166,7 +182,7 @@ pub(super) fn clean(engine: &Engine, run: usize, old: Run) -> Result<(), Stop> {
 }
 
 impl<'a> Rewrite<'a> {
-    fn new(engine: &'a Engine, target: usize, free_bytes_min: u64) -> Rewrite<'a> {
+    fn new(engine: &'a Engine, target: Option<usize>, free_bytes_min: u64) -> Rewrite<'a> {
         let output = Output::new(engine, free_bytes_min);
         Rewrite {
             engine,
@@ -175,6 +191,7 @@ impl<'a> Rewrite<'a> {
             removed: Vec::new(),
             last_key: None,
             read_bytes: 0,
+            paced_bytes: 0,
             written_bytes: 0,
         }
     }
@@ -183,12 +200,16 @@ impl<'a> Rewrite<'a> {
     fn read(&mut self, row: Row) -> Result<Option<InternalValue>, Stop> {
         let row = row.map_err(|error| store_error("merging tables", error))?;
         self.read_bytes += bytes_of(&row);
-        if self.read_bytes >= PART_BYTES {
+        if self.read_bytes >= PROGRESS_BYTES {
             self.report();
+        }
+        if self.paced_bytes >= PART_BYTES {
+            self.paced_bytes = 0;
+            self.engine.renew_price();
             self.engine.wait_for_pacer();
         }
-        if self.engine.merges.must_end() {
-            return Err(Stop::Interrupted);
+        if self.engine.merges.is_stopped() {
+            return Err(Stop::Stopped);
         }
         let order = self.last_key.as_ref().cmp(&Some(&row.key.user_key));
         assert!(order.is_le(), "a merge reads its keys in order");
@@ -202,8 +223,9 @@ impl<'a> Rewrite<'a> {
     }
 
     fn report(&mut self) {
-        self.engine.merges.note_work(self.read_bytes, self.written_bytes);
-        (self.read_bytes, self.written_bytes) = (0, 0);
+        self.paced_bytes += self.read_bytes;
+        self.engine.merges.note_read(std::mem::take(&mut self.read_bytes));
+        self.engine.merges.note_written(std::mem::take(&mut self.written_bytes));
     }
 
     /// Whether the open table is large enough to end, or the listing is long overdue.
@@ -214,7 +236,7 @@ impl<'a> Rewrite<'a> {
     fn list(&mut self) -> Result<(), Stop> {
         self.report();
         let (removed, added) = (std::mem::take(&mut self.removed), self.output.take()?);
-        self.engine.change(Change { removed, added, run: Some(self.target), keeps_rows: true })?;
+        self.engine.change(Change { removed, added, run: self.target, keeps_rows: true })?;
         self.engine.delete_unused();
         Ok(())
     }

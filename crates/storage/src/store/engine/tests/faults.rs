@@ -1,4 +1,4 @@
-//! Compares the store with a model, under errors, crashes, full disks and concurrent checkpoints.
+//! Compares the store with a model, under errors, crashes, full disks, and changes beside merges.
 
 use super::*;
 use crate::store::RecentStore;
@@ -136,6 +136,25 @@ fn checkpoint(store: &EngineStore, model: &Mutex<Rows>, rng: &mut Rng) {
     }
 }
 
+fn copy_replica(store: &EngineStore, model: &Mutex<Rows>, rng: &mut Rng) {
+    let replica = rng.below(REPLICAS);
+    let rows = random_rows(rng, replica..replica + 1, 0);
+    let mut load = store.begin_load().expect("a thread");
+    let added = rows.chunks(9).try_for_each(|part| load.add(part.iter().cloned().collect()));
+    if rng.chance(3, 4) && added.and_then(|()| store.finish_load(load)).is_ok() {
+        apply(model, rows);
+    }
+}
+
+fn drop_replica(store: &EngineStore, model: &Mutex<Rows>, rng: &mut Rng) {
+    let prefix = prefix_of(rng.below(REPLICAS));
+    if store.drop_tables_within(&prefix).is_ok() {
+        // Its rows may vanish, but none may get an older value.
+        let left = rows_of(&store.view().expect("a view"));
+        lock(model).retain(|key, _| !key.starts_with(&prefix) || left.contains_key(key));
+    }
+}
+
 fn run_history(seed: u64) {
     let directory = temporary();
     let (model, rng) = (Arc::<Mutex<Rows>>::default(), &mut Rng::new(seed));
@@ -150,16 +169,19 @@ fn run_history(seed: u64) {
                 0 => return Err(disk_full()),
                 1 => return Err(StoreError::Io { detail: "planted".to_owned(), source: None }),
                 kind @ (2 | 3) => check_after_kill(&store.0.directory, &lock(model), kind == 2),
-                4..7 if is_merging.load(Relaxed) == 1 && store.0.tables().checkpoints() < 20 => {
+                _ if is_merging.load(Relaxed) == 0 => {}
+                4..8 if store.0.tables().checkpoints() < 20 => {
                     checkpoint(store, model, &mut own_rng)
                 }
+                8..11 => copy_replica(store, model, &mut own_rng),
+                11..14 => drop_replica(store, model, &mut own_rng),
+                14..17 => _ = store.0.merge_newest(&lock(&store.0.last_number)),
                 _ => {}
             }
             Ok(())
         }));
         let mut view = (store.view().expect("a view"), lock(&model).clone());
         for _ in 0..40 {
-            let replica = rng.below(REPLICAS);
             match rng.below(12) {
                 0..4 => checkpoint(&store, &model, rng),
                 4..8 => {
@@ -168,25 +190,10 @@ fn run_history(seed: u64) {
                         assert!(!matches!(store.compact(), Err(StoreError::Damaged(_))))
                     });
                     is_merging.store(0, Relaxed);
-                    store.0.merges.is_working.store(false, Relaxed);
+                    store.0.merges.set_merging(false);
                 }
-                8 => {
-                    let rows = random_rows(rng, replica..replica + 1, 0);
-                    let mut load = store.begin_load().expect("a thread");
-                    let added = rows
-                        .chunks(9)
-                        .try_for_each(|part| load.add(part.iter().cloned().collect()));
-                    if rng.chance(3, 4) && added.and_then(|()| store.finish_load(load)).is_ok() {
-                        apply(&model, rows);
-                    }
-                }
-                9 if store.drop_tables_within(&prefix_of(replica)).is_ok() => {
-                    // Its rows may vanish, but none may get an older value.
-                    let left = rows_of(&store.view().expect("a view"));
-                    lock(&model).retain(|key, _| {
-                        !key.starts_with(&prefix_of(replica)) || left.contains_key(key)
-                    });
-                }
+                8 => copy_replica(&store, &model, rng),
+                9 => drop_replica(&store, &model, rng),
                 10 => store
                     .0
                     .faults

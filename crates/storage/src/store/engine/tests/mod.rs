@@ -1,13 +1,15 @@
 //! Tests that need the inside of the engine.
 #![expect(clippy::disallowed_methods, reason = "the engine uses real files")]
 
+mod backlog;
 mod faults;
 mod reserve;
 mod size;
 
 pub(super) use faults::Faults;
 
-use super::merge::pacing::{RUNS_SLOW, RUNS_URGENT};
+use super::merge::pacing::RUNS_URGENT;
+use super::merge::plan::RUNS_SLOW;
 use super::*;
 use crate::store::StoreView;
 use crate::store::layout::{GENERATION_PREFIX_BYTES, TABLE_DATA};
@@ -93,23 +95,6 @@ fn get_does_not_wait_for_the_lock_of_the_engine() {
     let _syncing = lock(&store.0.list);
     assert_eq!(store.get(b"k").expect("no fault"), Some("v".into()));
     assert_eq!(store.view().and_then(|view| view.get(b"k")).expect("no fault"), Some("v".into()));
-}
-
-#[test]
-fn writes_slow_down_during_a_long_compaction_but_do_not_wait_for_its_end() {
-    let directory = temporary();
-    let store = EngineStore::open(directory.path(), EngineOptions::default()).expect("a new store");
-    let _merging = store.0.merges.interrupt();
-    let write = || {
-        store
-            .write_sorted(&mut [RowWrite { key: "k".into(), value: Some("v".into()) }].into_iter())
-            .expect("there is space")
-    };
-    (0..RUNS_SLOW + 11).for_each(|_| write());
-    assert!(!store.merge_status().holds_writes);
-    store.0.merges.is_working.store(true, Relaxed);
-    write();
-    assert!(store.merge_status().holds_writes);
 }
 
 #[test]

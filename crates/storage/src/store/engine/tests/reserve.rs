@@ -124,6 +124,21 @@ fn failed_merge_does_not_get_the_reserve_without_garbage() {
 }
 
 #[test]
+fn garbage_is_freed_after_a_merge_has_run_out_of_space() {
+    let (_directory, store) = on_full_disk(MIB, 0..0);
+    let engine = store.engine();
+    engine.0.faults.capacity.store(1 << 30, Relaxed);
+    for part in 0..8 {
+        engine.write(deletes(RowKind::Key, part * 400..part * 400 + 400)).expect("there is space");
+    }
+    *lock(&engine.0.faults.hook) = Some(Box::new(|| Err(disk_full())));
+    assert!(matches!(store.compact(), Err(StoreError::DiskFull(_))));
+    *lock(&engine.0.faults.hook) = None;
+    // Neither a checkpoint nor more space follows.
+    assert!(run_merges(&store) > 10 * MIB);
+}
+
+#[test]
 fn copy_that_fits_is_taken_below_the_floor() {
     for (rows, fits) in [(1_500, true), (ROWS, false)] {
         let (_directory, store) = on_full_disk(MIB, 0..0);
