@@ -1,5 +1,6 @@
 //! Sends the lines of one batch, and repeats those that fail.
 
+use super::size::Attempt;
 use super::{ImportCount, ImportPlan, Kind, Put, delivery};
 use anyhow::anyhow;
 use flotilla_api::http::PutOp;
@@ -7,6 +8,7 @@ use flotilla_client::{Client, ClientError, Request, Response, Retry, is_temporar
 use flotilla_types::{Key, Outcome, Space};
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
+use tokio::time::Instant;
 
 #[derive(Deserialize)]
 struct BatchResponse {
@@ -56,17 +58,25 @@ impl ImportPlan {
         count: &mut ImportCount,
     ) -> anyhow::Result<()> {
         let mut retry = Retry::new(self.retry_for);
-        loop {
-            let attempted = puts.len();
-            let failure = match self.send_once(&mut puts, count).await {
-                Ok(()) => return Ok(()),
-                Err(BatchError::Permanent(error)) => return Err(error),
-                Err(BatchError::Temporary(error)) => error,
-            };
+        let bytes_of = |put: &Put| put.key.len() + put.value.len();
+        let size = self.deliveries.request_size.clone();
+        while !puts.is_empty() {
+            let attempted = size.count_lines(puts.iter().map(bytes_of));
+            let later = puts.split_off(attempted);
+            let (bytes, began) = (puts.iter().map(bytes_of).sum(), Instant::now());
+            let result = self.send_once(&mut puts, count).await;
+            let attempt = Attempt { bytes, took: began.elapsed(), has_failed: result.is_err() };
+            size.note(attempt, self.timeout);
             if puts.len() < attempted {
                 retry = Retry::new(self.retry_for);
             }
             count.repeated += puts.len() as u64;
+            puts.extend(later);
+            let failure = match result {
+                Ok(()) => continue,
+                Err(BatchError::Permanent(error)) => return Err(error),
+                Err(BatchError::Temporary(error)) => error,
+            };
             if !retry.pause().await {
                 let line = puts.first().map(Put::describe).unwrap_or_default();
                 return Err(failure
@@ -74,6 +84,7 @@ impl ImportPlan {
             }
             self.endpoints.rotate_left(1);
         }
+        Ok(())
     }
 
     pub(super) fn client(&self) -> Client {

@@ -3,6 +3,7 @@
 //! Such a proxy is as silent as a frozen node, which must not get the batch. So each endpoint first
 //! gets an empty one, which is harmless at any time. A node always sends `100 Continue` for it.
 
+use super::size::RequestSize;
 use flotilla_api::ErrorCode;
 use flotilla_client::{Client, ClientError, Endpoint, Method, Request, Response};
 use flotilla_types::Key;
@@ -22,6 +23,7 @@ pub struct Deliveries {
     /// How each endpoint takes batches.
     known: Arc<Mutex<BTreeMap<String, Delivery>>>,
     in_doubt: Arc<Mutex<BTreeSet<Key>>>,
+    pub(super) request_size: RequestSize,
 }
 
 #[derive(Clone, Copy, Debug)]

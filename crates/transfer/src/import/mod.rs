@@ -8,6 +8,7 @@ mod batch;
 mod delivery;
 mod libraries;
 mod parts;
+mod size;
 mod sorter;
 #[cfg(test)]
 mod tests;

@@ -114,6 +114,36 @@ fn failed_line_is_sent_again_with_later_lines_of_its_key() {
 }
 
 #[test]
+fn batch_that_is_not_answered_in_time_is_sent_again_in_parts() {
+    run(async {
+        let node = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+        let mut import = import(node.local_addr().expect("bound").into(), false);
+        import.plan.timeout = Duration::from_secs(2);
+        for line in 1..=8 {
+            import.write(put(line, "k", &line.to_string())).await.expect("queued");
+        }
+        let answer_small_batches = async {
+            let (mut values, mut unanswered) = (String::new(), Vec::new());
+            while values.len() < 8 {
+                let (stream, body) = accept(&node).await;
+                let lines = String::from_iter(body.chars().filter(char::is_ascii_digit));
+                if lines.len() == 8 {
+                    unanswered.push(stream);
+                    assert_eq!(unanswered.len(), 1, "the whole batch was sent again");
+                } else {
+                    values += &lines;
+                    respond(stream, &vec![200; lines.len()]).await;
+                }
+            }
+            values
+        };
+        let (finished, values) = tokio::join!(import.finish(), answer_small_batches);
+        finished.expect("the parts are answered");
+        assert_eq!(values, "12345678");
+    });
+}
+
+#[test]
 fn paused_node_gets_no_batch_that_it_could_apply_later() {
     run(async {
         let paused = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
