@@ -74,7 +74,8 @@ pub struct Options {
     /// Size of all keys and values. The default is four times `--memory-mib` (`cold`), or ten times
     /// (`backup-memory`). For `large-commands`, the size of each large section, by default 320.
     /// For `catch-up`, the data that is missed or copied, by default 100. For `cache`, its
-    /// limit, with the same default; for `soak`, 16. For `size`, the data of three nodes, 3,072.
+    /// limit, with the same default; for `soak`, 16. For `size`, the data of three nodes: 3,072, or
+    /// 1,400 with slow merges.
     #[arg(long)]
     pub data_mib: Option<u64>,
     /// Length of keys (`cold`, `many-keys`).
@@ -139,6 +140,7 @@ pub struct Options {
     #[arg(long, default_value_t = 0)]
     pub load_mib: u64,
     /// Limit of each node for data of moves, splits and merges. 0: no limit.
+    /// For `size`, the speed of slow merges of tables.
     #[arg(long)]
     pub bytes_per_second: Option<u64>,
     /// Time in which the cluster must be balanced again after a fault.

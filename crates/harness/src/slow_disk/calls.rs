@@ -14,15 +14,17 @@ const SOURCE: &str = r#"
 #include <errno.h>
 #include <fcntl.h>
 #include <stdlib.h>
+#include <string.h>
 #include <sys/mman.h>
+#include <sys/prctl.h>
 #include <sys/syscall.h>
 #include <time.h>
 #include <unistd.h>
-enum { SYNC, READ };
+enum { SYNC, READ, MERGE };
 static const volatile long long *nanos;
 __attribute__((constructor)) static void map_times(void) {
     int fd = open(getenv("SLOW_CALLS"), O_RDONLY);
-    nanos = mmap(0, 16, PROT_READ, MAP_SHARED, fd, 0);
+    nanos = mmap(0, 24, PROT_READ, MAP_SHARED, fd, 0);
     if (nanos == MAP_FAILED) abort();
     close(fd);
 }
@@ -43,6 +45,16 @@ ssize_t pread(int fd, void *buffer, size_t size, off_t at) {
     return call_slowly(READ, SYS_pread64, fd, buffer, size, at);
 }
 ssize_t pread64(int, void *, size_t, off_t) __attribute__((alias("pread")));
+ssize_t read(int fd, void *buffer, size_t size) {
+    long result = syscall(SYS_read, fd, buffer, size);
+    char thread[16];
+    if (result <= 0 || !nanos || !nanos[MERGE]) return result;
+    if (prctl(PR_GET_NAME, thread) || !strstr(thread, "merge")) return result;
+    long long sum = nanos[MERGE] * result / 1024;
+    struct timespec time = {sum / 1000000000, sum % 1000000000};
+    while (clock_nanosleep(CLOCK_MONOTONIC, 0, &time, &time) == EINTR) {}
+    return result;
+}
 "#;
 
 /// Its value is the offset of its time in the file that the library maps.
@@ -50,6 +62,8 @@ ssize_t pread64(int, void *, size_t, off_t) __attribute__((alias("pread")));
 pub enum Call {
     Sync = 0,
     Read = 8,
+    /// Each KiB of tables that the thread of merges reads.
+    Merge = 16,
 }
 
 pub struct SlowCalls {
@@ -63,7 +77,7 @@ impl SlowCalls {
         let library = compile_library(directory, name, SOURCE)?;
         let times = library.with_extension("times");
         // A running process may have mapped the file, and would crash if it became shorter.
-        File::options().create(true).append(true).open(&times)?.set_len(16)?;
+        File::options().create(true).append(true).open(&times)?.set_len(24)?;
         Ok(SlowCalls { library, times })
     }
 
