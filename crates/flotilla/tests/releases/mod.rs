@@ -3,7 +3,7 @@
 
 mod api_01;
 mod archive;
-mod cluster;
+pub(crate) mod cluster;
 mod collections;
 mod compression;
 mod content;
@@ -17,6 +17,7 @@ mod stored_data;
 mod unfinished_upgrade;
 
 use crate::binary as current_binary;
+use flotilla_protocol::request::Formats;
 use std::path::{Path, PathBuf};
 
 const RELEASE_01: &str = "29d5a4b";
@@ -26,6 +27,9 @@ const RELEASE_03: &str = "0.3.0";
 const RELEASE_04: &str = "0.4.0";
 const RELEASE_05: &str = "0.5.0";
 const RELEASE_06: &str = "0.6.0";
+/// The format level of release 0.6.0.
+const LEVEL_06: u32 = 5;
+const NEWEST_LEVEL: u32 = Formats::SUPPORTED.max;
 
 fn current_source() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")

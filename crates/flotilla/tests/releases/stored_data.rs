@@ -2,8 +2,8 @@
 
 use super::content::{Content, Preserved};
 use super::{
-    RELEASE_01, RELEASE_02, RELEASE_03, RELEASE_04, RELEASE_05, RELEASE_06, archive,
-    current_binary, replicas,
+    LEVEL_06, NEWEST_LEVEL, RELEASE_01, RELEASE_02, RELEASE_03, RELEASE_04, RELEASE_05, RELEASE_06,
+    archive, current_binary, replicas,
 };
 use crate::cluster::TestCluster;
 
@@ -139,17 +139,26 @@ fn interrupted_conversion_begins_again_and_keeps_the_old_files() {
 
 #[test]
 fn directory_keeps_its_marker_and_its_log_format_until_the_upgrade_ends() {
-    for (release, level) in [(RELEASE_02, 1), (RELEASE_03, 2), (RELEASE_04, 3), (RELEASE_05, 4)] {
+    let releases = [
+        (RELEASE_02, 1),
+        (RELEASE_03, 2),
+        (RELEASE_04, 3),
+        (RELEASE_05, 4),
+        (RELEASE_06, LEVEL_06),
+    ];
+    for (release, level) in releases {
         let mut cluster = TestCluster::unpack(release, "one-killed");
         cluster.start_all(current_binary());
         let marker =
             || std::fs::read_to_string(cluster.path("n1/flotilla-data")).expect("a marker");
         let end = || cluster.json("/v1/cluster")["upgrade"]["earlier_release_until_ms"].as_u64();
-        cluster.wait_for("a scheduled upgrade", end);
+        if level < NEWEST_LEVEL {
+            cluster.wait_for("a scheduled upgrade", end);
+        }
         assert_eq!(marker(), format!("flotilla data-dir, format {level}\n"));
         assert_eq!(newest_segment_format(&cluster), Some(if level < 3 { 1 } else { 2 }));
         cluster.finish_upgrade();
-        assert_eq!(marker(), "flotilla data-dir, format 5\n");
+        assert_eq!(marker(), format!("flotilla data-dir, format {NEWEST_LEVEL}\n"));
         cluster.wait_for("sector checksums", || {
             cluster.ask("PUT /v1/kv/key", "", b"");
             newest_segment_format(&cluster).filter(|format| *format == 2)

@@ -12,8 +12,8 @@ use crate::cluster::TestCluster;
 use crate::releases::content::{Content, Preserved};
 use crate::releases::stored_data::assert_opens_whole;
 use crate::releases::{
-    RELEASE_01, RELEASE_02, RELEASE_04, RELEASE_05, archive, current_binary, current_source,
-    fixtures, names,
+    RELEASE_01, RELEASE_02, RELEASE_04, RELEASE_05, RELEASE_06, archive, current_binary,
+    current_source, fixtures, names,
 };
 use flotilla_types::Rng;
 use std::collections::BTreeMap;
@@ -28,6 +28,8 @@ const COMMIT_03: &str = "36f85de";
 const COMMIT_04: &str = "b2853739";
 /// Release 0.5.0.
 const COMMIT_05: &str = "b3ed19fe";
+/// Release 0.6.0.
+const COMMIT_06: &str = "b6ecd648";
 const KILLS: u32 = 20;
 const CLUSTERS: [&str; 4] = ["one-stopped", "one-killed", "three-stopped", "three-killed"];
 
@@ -90,6 +92,12 @@ fn fixture_of_05_lists_all_its_names() {
     assert_lists_all_names(RELEASE_05, COMMIT_05);
 }
 
+#[test]
+#[ignore = "needs the binaries of earlier releases"]
+fn fixture_of_06_lists_all_its_names() {
+    assert_lists_all_names(RELEASE_06, COMMIT_06);
+}
+
 /// A release records its list before its last commit.
 fn assert_lists_all_names(release: &str, commit: &str) {
     let listed = std::fs::read_to_string(fixtures(release).join("names.txt")).expect("a list");
@@ -118,6 +126,12 @@ fn clusters_of_04_open_whole() {
 #[ignore = "needs the binaries of earlier releases"]
 fn clusters_of_05_open_whole() {
     assert_clusters_open_whole(COMMIT_05);
+}
+
+#[test]
+#[ignore = "needs the binaries of earlier releases"]
+fn clusters_of_06_open_whole() {
+    assert_clusters_open_whole(COMMIT_06);
 }
 
 fn assert_clusters_open_whole(release: &str) {

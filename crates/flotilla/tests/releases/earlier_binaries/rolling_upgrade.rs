@@ -1,11 +1,11 @@
 //! Upgrades a cluster node by node under load, returns to its release, and upgrades it again.
 
 use super::queue_client::QueueClient;
-use super::{COMMIT_03, COMMIT_04, COMMIT_05, binary_of, write_cluster};
+use super::{COMMIT_03, COMMIT_04, COMMIT_05, COMMIT_06, binary_of, write_cluster};
 use crate::cluster::TestCluster;
 use crate::releases::cluster::send;
 use crate::releases::content::{Content, Preserved};
-use crate::releases::{RELEASE_02, current_binary, replicas};
+use crate::releases::{LEVEL_06, NEWEST_LEVEL, RELEASE_02, current_binary, replicas};
 use flotilla_local_cluster::free_addresses;
 use serde_json::{Value, json};
 use std::net::SocketAddr;
@@ -53,6 +53,12 @@ fn upgrade_from_04_and_return_lose_nothing() {
 #[ignore = "needs the binaries of earlier releases"]
 fn upgrade_from_05_and_return_lose_nothing() {
     upgrade_with_queues(COMMIT_05);
+}
+
+#[test]
+#[ignore = "needs the binaries of earlier releases"]
+fn upgrade_from_06_and_return_lose_nothing() {
+    upgrade_with_queues(COMMIT_06);
 }
 
 fn upgrade_with_queues(release: &str) {
@@ -106,8 +112,17 @@ fn upgrade_return_and_upgrade(mut cluster: TestCluster, release: &str, load: Loa
         wait_for_receipts_to_expire(&cluster);
     }
     Content::load(&cluster).verify(&cluster, Preserved::Versions);
+    // Without a new level, the way back stays open.
+    let can_return = release == COMMIT_06 && LEVEL_06 == NEWEST_LEVEL;
+    if can_return {
+        cluster.stop_all();
+        cluster.start_all(old);
+        Content::load(&cluster).verify(&cluster, Preserved::Versions);
+    }
     replicas::verify(&mut cluster);
-    assert!(cluster.refusal(0, old).contains("format 5"));
+    if !can_return {
+        assert!(cluster.refusal(0, old).contains(&format!("format {NEWEST_LEVEL}")));
+    }
     println!("{rounds} writes and {rounds} transactions, each applied once");
     println!("rounds of the queues: {:?}", load.queue_rounds());
 }
