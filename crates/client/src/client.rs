@@ -4,8 +4,8 @@
 //! or the response says so. Each request has its own connection, because a command makes only one
 //! or two. Each address of a name counts as an endpoint, because it may be another node.
 
+use crate::connection::Stream;
 use crate::request::Expectation;
-use crate::socket::{Socket, Stream};
 use crate::{
     Authorities, ClientError, Endpoint, LookupError, Request, Resolver, Response, ResponseStream,
     dial,
@@ -17,6 +17,7 @@ use hyper::Method;
 use hyper::client::conn::http1;
 use hyper::header::{CONTENT_LENGTH, EXPECT, HeaderValue};
 use hyper::http::response::Parts;
+use hyper_util::rt::TokioIo;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -342,7 +343,7 @@ impl Client {
             sleep_until(by).await;
         };
         let exchange = async {
-            let (mut sender, connection) = http1::handshake(Socket(socket)).await?;
+            let (mut sender, connection) = http1::handshake(TokioIo::new(socket)).await?;
             let driver = tokio::spawn(connection);
             let (head, body) = sender.send_request(message).await?.into_parts();
             Ok((

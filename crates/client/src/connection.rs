@@ -4,7 +4,6 @@
 //! one buffer and not copied. So the load generator, which shares its machine with the servers,
 //! takes little CPU time from them.
 
-use crate::socket::Stream;
 use crate::{Authorities, Response};
 use bytes::Bytes;
 use flotilla_types::parse_integer;
@@ -19,6 +18,11 @@ const HEADERS_MAX: usize = 32;
 const RESPONSE_BYTES_MAX: usize = 96 << 20;
 /// Small, because a test may have thousands of connections.
 const READ_BYTES_MIN: usize = 8 << 10;
+
+/// A connection with or without TLS.
+pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 
 /// A connection that stays open between requests. After an error it is unusable.
 #[derive(Debug)]

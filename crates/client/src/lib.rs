@@ -22,11 +22,10 @@ mod request;
 mod resolver;
 mod response;
 mod retry;
-mod socket;
 
 pub use authorities::{Authorities, CLUSTER_NAME};
 pub use client::Client;
-pub use connection::{Connection, RawResponse, encode_command, encode_request};
+pub use connection::{Connection, RawResponse, Stream, encode_command, encode_request};
 pub use dial::dial;
 pub use endpoint::Endpoint;
 pub use error::ClientError;
@@ -36,4 +35,3 @@ pub use request::Request;
 pub use resolver::{LookupError, Resolver, look_up};
 pub use response::{ProblemDocument, Response, ResponseStream};
 pub use retry::{Retry, is_temporary};
-pub use socket::Stream;

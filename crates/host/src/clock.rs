@@ -2,6 +2,7 @@
 
 use flotilla_node::turn::event::Now;
 use flotilla_types::{Instant, Timestamp};
+use rustix::time::{ClockId, clock_gettime};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// The monotonic clock, which starts with the process, and the wall clock.
@@ -37,12 +38,8 @@ impl Clock {
 }
 
 /// The CPU time that the calling thread has used.
-#[expect(unsafe_code, reason = "std has no such clock")]
 pub fn thread_cpu_time() -> Option<Duration> {
-    let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
-    // SAFETY: the call writes only to `time`.
-    let result = unsafe { libc::clock_gettime(libc::CLOCK_THREAD_CPUTIME_ID, &raw mut time) };
-    (result == 0).then(|| Duration::new(time.tv_sec as u64, time.tv_nsec as u32))
+    clock_gettime(ClockId::ThreadCPUTime).try_into().ok()
 }
 
 /// How often the calling thread has slept, for example for the disk. `None` if that is unknown.

@@ -21,7 +21,7 @@ pub fn decompress(mut bytes: Box<dyn Read>) -> io::Result<Box<dyn Read>> {
     let decoder: Box<dyn Read> = match format {
         BinaryFormat::Gzip => Box::new(flate2::bufread::MultiGzDecoder::new(bytes)),
         BinaryFormat::Bzip2 => Box::new(bzip2::bufread::MultiBzDecoder::new(bytes)),
-        BinaryFormat::Xz => Box::new(lzma_rust2::XzReader::new(FullReads(bytes), true)),
+        BinaryFormat::Xz => Box::new(lzma_rust2::XzReader::new(bytes, true)),
         BinaryFormat::Zstd => Box::new(ZstdFrames::new(bytes)),
         _ => return Ok(Box::new(bytes)),
     };
@@ -46,16 +46,6 @@ impl Read for Decompressed {
                 self.format.next_step()
             ))
         })
-    }
-}
-
-/// The xz decoder takes a short read of padding for the end of its input.
-struct FullReads<R>(R);
-
-impl<R: Read> Read for FullReads<R> {
-    fn read(&mut self, mut buffer: &mut [u8]) -> io::Result<usize> {
-        let mut part = self.0.by_ref().take(buffer.len() as u64);
-        Ok(io::copy(&mut part, &mut buffer)? as usize)
     }
 }
 

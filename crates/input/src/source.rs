@@ -73,12 +73,14 @@ fn extract(archive: impl Read + Seek) -> anyhow::Result<Source> {
     let mut archive =
         ZipArchive::new(archive).context("the ZIP archive is damaged or incomplete")?;
     let is_from_finder = |name: &str| name.starts_with("__MACOSX/") || name.ends_with(".DS_Store");
-    let is_file = |name: &&str| !name.ends_with('/') && !is_from_finder(name);
-    let names: Vec<String> = archive.file_names().filter(is_file).map(str::to_owned).collect();
-    if names.iter().any(|name| name.starts_with("xl/") || name == "content.xml") {
+    let is_file = |(_, name): &(usize, String)| !name.ends_with('/') && !is_from_finder(name);
+    // A name may have any encoding, so only its index identifies a file.
+    let names = archive.file_names_raw().map(|name| String::from_utf8_lossy(name).into_owned());
+    let names: Vec<(usize, String)> = names.enumerate().filter(is_file).collect();
+    if names.iter().any(|(_, name)| name.starts_with("xl/") || name == "content.xml") {
         bail!(TextError::Binary(BinaryFormat::Workbook));
     }
-    let [name] = &names[..] else {
+    let [(index, name)] = &names[..] else {
         bail!(
             "the ZIP archive has {} files: choose one with `unzip -p ARCHIVE NAME | flotilla \
              import`",
@@ -87,7 +89,7 @@ fn extract(archive: impl Read + Seek) -> anyhow::Result<Source> {
     };
     let mut copy = || {
         let mut file = tempfile::tempfile()?;
-        io::copy(&mut archive.by_name(name)?, &mut file)?;
+        io::copy(&mut archive.by_index(*index)?, &mut file)?;
         anyhow::Ok(Source::File(file))
     };
     copy().with_context(|| {

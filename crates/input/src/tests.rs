@@ -290,3 +290,17 @@ fn damaged_compressed_input_is_never_misread() {
         }
     }
 }
+
+/// A pipe may end a read anywhere, also in the padding of a format.
+#[test]
+fn xz_is_read_in_two_parts_of_any_size() {
+    let file = &include_bytes!("../../flotilla/tests/inputs/import.ndjson.xz")[..];
+    let unpack = |at: usize| {
+        let parts = std::io::Read::chain(&file[..at], &file[at..]);
+        std::io::read_to_string(crate::decompress::decompress(Box::new(parts))?)
+    };
+    let whole = unpack(0).expect("a valid file");
+    for at in 1..file.len() {
+        assert_eq!(unpack(at).expect("the same bytes"), whole, "byte {at}");
+    }
+}

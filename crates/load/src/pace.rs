@@ -3,11 +3,14 @@
 //! It uses a `timerfd`, because tokio's timers have a resolution of one millisecond, which would
 //! count as latency. Each due request is a permit of a semaphore, and idle connections wait for
 //! permits.
-#![allow(unsafe_code, reason = "std and tokio have no safe API for timerfd")]
 
+use rustix::time::{
+    Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create,
+    timerfd_settime,
+};
 use std::cell::Cell;
 use std::io;
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
+use std::os::fd::OwnedFd;
 use std::time::{Duration, Instant};
 use tokio::io::unix::AsyncFd;
 use tokio::sync::Semaphore;
@@ -40,9 +43,12 @@ impl Pace {
     }
 
     /// Releases requests when they are due. Returns only if the timer fails.
+    #[expect(unsafe_code, reason = "tokio cannot know that a descriptor stays open")]
     pub(super) async fn drive(&self) -> io::Result<()> {
+        let flags = TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC;
+        let timer = timerfd_create(TimerfdClockId::Monotonic, flags)?;
         // SAFETY: the `OwnedFd` keeps its descriptor open until it is dropped.
-        let timer = unsafe { AsyncFd::register(new_timer()?) }.map_err(io::Error::from)?;
+        let timer = unsafe { AsyncFd::register(timer) }.map_err(io::Error::from)?;
         let mut released = 0u32;
         loop {
             let now = Instant::now();
@@ -63,33 +69,13 @@ impl Pace {
     }
 }
 
-fn new_timer() -> io::Result<OwnedFd> {
-    // SAFETY: the call has no pointers.
-    let descriptor = unsafe {
-        libc::timerfd_create(libc::CLOCK_MONOTONIC, libc::TFD_NONBLOCK | libc::TFD_CLOEXEC)
-    };
-    if descriptor < 0 {
-        return Err(io::Error::last_os_error());
-    }
-    // SAFETY: the descriptor is valid and has no other owner.
-    Ok(unsafe { OwnedFd::from_raw_fd(descriptor) })
-}
-
 fn set_timer(timer: &OwnedFd, after: Duration) -> io::Result<()> {
     // Zero would disarm the timer.
     let after = after.max(Duration::from_nanos(1));
-    let never = libc::timespec { tv_sec: 0, tv_nsec: 0 };
-    let value = libc::timespec {
-        tv_sec: after.as_secs() as libc::time_t,
-        tv_nsec: i64::from(after.subsec_nanos()),
-    };
-    let setting = libc::itimerspec { it_interval: never, it_value: value };
-    // SAFETY: `setting` is valid during the call, and a null pointer is allowed for the old
-    // setting.
-    match unsafe { libc::timerfd_settime(timer.as_raw_fd(), 0, &setting, std::ptr::null_mut()) } {
-        0 => Ok(()),
-        _ => Err(io::Error::last_os_error()),
-    }
+    let it_value = Timespec::try_from(after).map_err(io::Error::other)?;
+    let setting = Itimerspec { it_interval: Timespec::default(), it_value };
+    timerfd_settime(timer, TimerfdTimerFlags::empty(), &setting)?;
+    Ok(())
 }
 
 #[cfg(test)]

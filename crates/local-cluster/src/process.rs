@@ -3,12 +3,14 @@
 //! The kernel kills a node when the thread that started it ends (`PR_SET_PDEATHSIG`). Each node has
 //! its own process group, so Ctrl-C on a terminal reaches only the parent, which then stops its
 //! nodes.
-#![allow(unsafe_code, reason = "std has no safe API for prctl after fork, and for signals")]
 
 use crate::polling::{poll, wait_blocking};
 use anyhow::{Context, anyhow, bail, ensure};
 use flotilla_client::{Client, Endpoint};
 use flotilla_protocol::status::ClusterStatus;
+use rustix::process::{
+    Pid, Signal, getpid, getppid, kill_process, set_parent_process_death_signal,
+};
 use std::ffi::OsString;
 use std::fs::{self, File};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -168,9 +170,9 @@ impl NodeProcess {
 
     /// Sends a signal, such as `SIGSTOP`.
     pub fn signal(&self, signal: i32) {
-        // SAFETY: the call uses no memory. The id belongs to our child until we wait for it, which
-        // needs `&mut self`.
-        unsafe { libc::kill(self.child.id() as libc::pid_t, signal) };
+        let signal = Signal::from_named_raw(signal).expect("a signal with a name");
+        // The id belongs to our child until we wait for it, which needs `&mut self`.
+        let _ = kill_process(Pid::from_child(&self.child), signal);
     }
 
     /// Sends SIGTERM, and SIGKILL if the process does not end in time. Returns whether SIGTERM was
@@ -202,17 +204,16 @@ pub fn flotilla_command(binary: &Path) -> Command {
 ///
 /// # Errors
 /// If the process cannot be started.
+#[expect(unsafe_code, reason = "std cannot check the code that runs after a fork")]
 pub fn spawn_bound(command: &mut Command) -> std::io::Result<Child> {
     command.process_group(0);
-    let parent = std::process::id();
+    let parent = getpid();
     // SAFETY: the closure makes only async-signal-safe calls and does not allocate.
     unsafe {
         command.pre_exec(move || {
-            if libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL) != 0 {
-                return Err(std::io::Error::last_os_error());
-            }
+            set_parent_process_death_signal(Some(Signal::KILL))?;
             // The parent may have ended before the call of `prctl`.
-            if libc::getppid() as u32 != parent {
+            if getppid() != Some(parent) {
                 return Err(std::io::ErrorKind::BrokenPipe.into());
             }
             Ok(())

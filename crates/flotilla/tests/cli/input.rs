@@ -121,6 +121,24 @@ fn import_ignores_the_hidden_files_of_macos_in_an_archive() {
 }
 
 #[test]
+fn import_reads_an_archive_whose_names_are_not_utf8() {
+    let mut archive = zip::ZipWriter::new(std::io::Cursor::new(Vec::new()));
+    archive.start_file("schl_ssel.csv", zip::write::SimpleFileOptions::default()).expect("started");
+    archive.write_all(b"key,value\na,1").expect("written");
+    let mut bytes = archive.finish().expect("written").into_inner();
+    for at in 0..bytes.len() {
+        if bytes[at..].starts_with(b"_ssel") {
+            // The letter ü, as Windows stores it.
+            bytes[at] = 0x81;
+        }
+    }
+    let file = tempfile::NamedTempFile::new().expect("a temporary file");
+    std::fs::write(&file, bytes).expect("written");
+    let (code, _, error) = flotilla(&["import", "--dry-run", &file.path().to_string_lossy()]);
+    assert_eq!(code, 0, "{error}");
+}
+
+#[test]
 fn txn_reads_any_unicode() {
     let cluster = TestCluster::start(1);
     for input in

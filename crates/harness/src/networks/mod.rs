@@ -9,10 +9,11 @@ use crate::programs::run;
 use anyhow::{Context, anyhow};
 use flotilla_local_cluster::NodeSpec;
 use flotilla_local_cluster::cluster::flags;
+use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use std::fs::File;
 use std::io;
 use std::net::Ipv4Addr;
-use std::os::fd::AsRawFd;
+use std::os::fd::AsFd;
 use std::path::Path;
 
 pub const HTTP_PORT: u16 = 7070;
@@ -157,7 +158,6 @@ impl Networks {
     }
 
     /// Opens a socket or a device in the network of a node.
-    #[expect(unsafe_code, reason = "std cannot enter a namespace")]
     pub fn open_in<T: Send>(
         &self,
         node: usize,
@@ -165,10 +165,8 @@ impl Networks {
     ) -> anyhow::Result<T> {
         let namespace = File::open(Path::new("/run/netns").join(&self.namespaces[node]))?;
         let enter_and_open = || {
-            // SAFETY: the call uses no memory, and affects only this thread.
-            if unsafe { libc::setns(namespace.as_raw_fd(), libc::CLONE_NEWNET) } != 0 {
-                return Err(io::Error::last_os_error());
-            }
+            // It affects only this thread.
+            move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network))?;
             open()
         };
         let opened = std::thread::scope(|scope| scope.spawn(enter_and_open).join());

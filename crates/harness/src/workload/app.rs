@@ -4,6 +4,7 @@ use crate::options::RunContext;
 use anyhow::{Context, ensure};
 use flotilla_local_cluster::polling::wait_for;
 use flotilla_local_cluster::spawn_bound;
+use rustix::process::{Pid, Signal, kill_process_group};
 use std::fs::{self, File};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -86,12 +87,10 @@ impl App {
 }
 
 impl Drop for App {
-    #[expect(unsafe_code, reason = "std cannot signal a process group")]
     fn drop(&mut self) {
         if !self.has_ended() {
-            // SAFETY: the call uses no memory. Our child leads the group, and keeps its id until we
-            // wait for it.
-            unsafe { libc::killpg(self.process.id() as i32, libc::SIGKILL) };
+            // Our child leads the group, and keeps its id until we wait for it.
+            let _ = kill_process_group(Pid::from_child(&self.process), Signal::KILL);
             let _ = self.process.wait();
         }
     }

@@ -1,8 +1,9 @@
 //! A slow DNS server on one of the machines.
 
+use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use std::fs::File;
 use std::net::{Ipv4Addr, UdpSocket};
-use std::os::fd::AsRawFd;
+use std::os::fd::AsFd;
 use std::thread;
 use std::time::Duration;
 
@@ -12,12 +13,12 @@ const TYPE_A: [u8; 2] = [0, 1];
 const IDLE_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// A DNS port in a network namespace. It is silent without [`serve`].
-#[expect(unsafe_code, reason = "the standard library cannot enter a namespace")]
 pub(crate) fn bind(namespace: &str) -> UdpSocket {
     let namespace = File::open(format!("/run/netns/{namespace}")).expect("it exists");
     let binding = thread::spawn(move || {
-        // SAFETY: the call uses no memory, and affects only this thread.
-        assert_eq!(unsafe { libc::setns(namespace.as_raw_fd(), libc::CLONE_NEWNET) }, 0);
+        // It affects only this thread.
+        move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network))
+            .expect("the rights of root");
         UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 53)).expect("a free port")
     });
     binding.join().expect("no panic")

@@ -10,10 +10,10 @@
 
 use super::{Disk, DiskError, FileId, LOCK_NAME};
 use flotilla_types::ColdSort;
-use std::ffi::CString;
+use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate, statvfs};
 use std::fs::{self, File, OpenOptions, TryLockError};
+use std::num::NonZeroU64;
 use std::os::fd::AsRawFd;
-use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
@@ -85,7 +85,7 @@ impl FileDisk {
     /// The bytes that this process may still write to the file system, and its size. `None` if the
     /// file system does not report them.
     pub fn space(&self) -> Option<(u64, u64)> {
-        let found = self.file_system()?;
+        let found = statvfs(&self.dir).ok()?;
         Some((found.f_bavail * found.f_frsize, found.f_blocks * found.f_frsize))
     }
 
@@ -97,18 +97,8 @@ impl FileDisk {
         if !*IS_ROOT {
             return None;
         }
-        let found = self.file_system()?;
+        let found = statvfs(&self.dir).ok()?;
         Some((found.f_bfree * found.f_frsize).saturating_sub(UNUSABLE_BYTES))
-    }
-
-    #[allow(unsafe_code, reason = "std has no function for the free space of a file system")]
-    fn file_system(&self) -> Option<libc::statvfs> {
-        let path = CString::new(self.dir.as_os_str().as_bytes()).ok()?;
-        let mut found = std::mem::MaybeUninit::<libc::statvfs>::uninit();
-        // SAFETY: the path ends with a zero byte, and the call fills the struct if it succeeds.
-        let known = unsafe { libc::statvfs(path.as_ptr(), found.as_mut_ptr()) } == 0;
-        // SAFETY: the call has filled the struct.
-        known.then(|| unsafe { found.assume_init() })
     }
 
     /// Lets the disk write what is only in memory, and waits for the part that it was writing. This
@@ -122,11 +112,9 @@ impl FileDisk {
     }
 
     /// Gives a file this much space, without writing to it.
-    #[allow(unsafe_code, reason = "std cannot allocate the space of a file")]
     pub(crate) fn allocate(&self, file: &DiskFile, bytes: u64) -> Result<(), DiskError> {
-        // SAFETY: the call uses no memory.
-        let result = unsafe { libc::fallocate(file.file.as_raw_fd(), 0, 0, bytes.cast_signed()) };
-        file.on(if result == 0 { Ok(()) } else { Err(std::io::Error::last_os_error()) }, "grow", 0)
+        let result = fallocate(&file.file, FallocateFlags::empty(), 0, bytes);
+        file.on(result.map_err(Into::into), "grow", 0)
     }
 
     fn opened(
@@ -166,10 +154,8 @@ impl DiskFile {
 }
 
 /// Root in a rootless container is another user to the file system.
-#[allow(unsafe_code, reason = "std does not know the user")]
 fn is_root_of_machine() -> bool {
-    // SAFETY: it takes no arguments, and cannot fail.
-    let is_root = unsafe { libc::geteuid() } == 0;
+    let is_root = rustix::process::geteuid().is_root();
     let map = std::fs::read_to_string("/proc/self/uid_map");
     is_root && map.map_or(true, |map| map.split_whitespace().take(2).eq(["0", "0"]))
 }
@@ -254,12 +240,11 @@ impl Disk for FileDisk {
         file.on(file.file.sync_data(), "sync", 0)
     }
 
-    #[allow(unsafe_code, reason = "std has no function for advice about a file")]
     fn evict(&self, file: &DiskFile, end: u64) {
         // A length of 0 would mean the whole file.
-        let Ok(length @ 1..) = libc::off_t::try_from(end) else { return };
-        // SAFETY: the call uses no memory.
-        unsafe { libc::posix_fadvise(file.file.as_raw_fd(), 0, length, libc::POSIX_FADV_DONTNEED) };
+        if let Some(length) = NonZeroU64::new(end) {
+            let _ = fadvise(&file.file, 0, Some(length), Advice::DontNeed);
+        }
     }
 
     fn sync_dir(&self) -> Result<(), DiskError> {

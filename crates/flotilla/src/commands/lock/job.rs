@@ -2,10 +2,11 @@
 //!
 //! It gets the terminal when it first tries to use it. Ctrl-Z has no effect, because a suspended
 //! holder could not renew its lease.
-#![expect(unsafe_code, reason = "std has no API for process groups and job control")]
+#![expect(unsafe_code, reason = "only libc ignores signals, and knows the process group 0")]
 
 use crate::panics::OnPanic;
 use flotilla_local_cluster::spawn_bound;
+use rustix::process::{self, Pid, WaitId, WaitIdOptions, WaitIdStatus, kill_process_group, waitid};
 use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd;
@@ -68,13 +69,12 @@ impl Job {
             // SAFETY: ignoring a signal runs no code.
             unsafe { libc::signal(suspension, libc::SIG_IGN) };
         }
-        let group = child.id() as libc::pid_t;
+        let group = Pid::from_child(&child);
         let terminal = Arc::default();
         let lent = Arc::clone(&terminal);
         // At the end of this process, the kernel kills only the command, not its children.
         let _on_panic = OnPanic::register(move || {
-            // SAFETY: the call uses no memory.
-            unsafe { libc::killpg(group, libc::SIGKILL) };
+            let _ = kill_process_group(group, process::Signal::KILL);
             take_back(&lent);
         });
         Ok(Job { child, signals, child_changed, is_stopping: false, terminal, _on_panic })
@@ -86,15 +86,15 @@ impl Job {
     /// still finish its work.
     pub(super) async fn wait(&mut self) -> io::Result<ExitCode> {
         loop {
-            let mut exit_code = None;
-            match self.state()? {
-                (libc::CLD_EXITED, code) => exit_code = Some(code as u8),
-                (libc::CLD_KILLED | libc::CLD_DUMPED, signal) => {
-                    self.is_stopping = true;
-                    exit_code = Some(128 + signal as u8);
-                }
-                (libc::CLD_STOPPED, libc::SIGTTIN | libc::SIGTTOU) => self.lend_terminal(),
-                (libc::CLD_STOPPED, libc::SIGTSTP) => self.signal(libc::SIGCONT),
+            let state = self.state()?;
+            let mut exit_code = state.and_then(|state| state.exit_status()).map(|code| code as u8);
+            if let Some(signal) = state.and_then(|state| state.terminating_signal()) {
+                self.is_stopping = true;
+                exit_code = Some(128 + signal as u8);
+            }
+            match state.and_then(|state| state.stopping_signal()) {
+                Some(libc::SIGTTIN | libc::SIGTTOU) => self.lend_terminal(),
+                Some(libc::SIGTSTP) => self.signal(libc::SIGCONT),
                 _ => {}
             }
             if let Some(code) = exit_code
@@ -129,25 +129,19 @@ impl Job {
     }
 
     fn signal(&self, signal: i32) {
-        // SAFETY: the call uses no memory.
-        unsafe { libc::killpg(self.group(), signal) };
+        let signal = process::Signal::from_named_raw(signal).expect("a signal with a name");
+        let _ = kill_process_group(Pid::from_child(&self.child), signal);
     }
 
     fn group(&self) -> libc::pid_t {
         self.child.id() as libc::pid_t
     }
 
-    /// The code and the status of `waitid`. Both are 0 while the command runs.
-    fn state(&self) -> io::Result<(i32, i32)> {
-        let options = libc::WEXITED | libc::WSTOPPED | libc::WNOHANG | libc::WNOWAIT;
-        // SAFETY: zeros are a valid `siginfo_t`, and `waitid` writes only into it.
-        unsafe {
-            let mut info: libc::siginfo_t = std::mem::zeroed();
-            if libc::waitid(libc::P_PID, self.child.id(), &raw mut info, options) != 0 {
-                return Err(io::Error::last_os_error());
-            }
-            Ok((info.si_code, info.si_status()))
-        }
+    /// `None` while the command runs.
+    fn state(&self) -> io::Result<Option<WaitIdStatus>> {
+        let changes = WaitIdOptions::EXITED | WaitIdOptions::STOPPED;
+        let options = changes | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
+        Ok(waitid(WaitId::Pid(Pid::from_child(&self.child)), options)?)
     }
 
     /// Does nothing if this process is in the background.
