@@ -87,6 +87,7 @@ impl Directory {
                     path: format!("{prefix}/{}", name.display()),
                     bytes: metadata.map_or(0, |own| own.len()),
                     stored_at: Timestamp(since_1970.unwrap_or_default().as_millis() as u64),
+                    is_cold: false,
                 });
             }
             Ok(files)

@@ -7,12 +7,13 @@ use flotilla_types::PlantedFault;
 use flotilla_types::Timestamp;
 use std::cell::Cell;
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Cursor, Read, Write};
 
 #[derive(Clone, Default)]
 pub struct MemoryFiles {
     pub files: RefCell<BTreeMap<String, Bytes>>,
+    pub cold: BTreeSet<String>,
     pub plant: Option<PlantedFault>,
     pub scratch_bytes: usize,
     pub reads: Cell<u64>,
@@ -37,6 +38,7 @@ impl Files for MemoryFiles {
             path: path.clone(),
             bytes: bytes.len() as u64,
             stored_at: Timestamp(0),
+            is_cold: self.cold.contains(path),
         });
         let listed = Vec::from_iter(listed);
         self.listed_pages.update(|pages| pages + listed.len() / 1_000 + 1);

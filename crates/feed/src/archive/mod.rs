@@ -82,6 +82,8 @@ pub struct ListedFile {
     pub bytes: u64,
     /// By the clock of the store.
     pub stored_at: Timestamp,
+    /// Its storage class locks it, unless the store has a restored copy.
+    pub is_cold: bool,
 }
 
 /// The store of an archive. It fails with [`ArchiveError::Unavailable`], and a read also with

@@ -3,7 +3,7 @@
 use super::{Archive, ArchiveError, BASE_DIRECTORY, FileName, Files, Header, LOG_DIRECTORY, Point};
 use futures_util::{StreamExt, TryStreamExt};
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// The log has outgrown its base at this many times its size.
@@ -74,7 +74,8 @@ impl NeededFiles {
             && (bytes >= GROWTH_MAX * base_bytes || edited_bytes >= EDITED_MAX * base_bytes)
     }
 
-    /// Lists all files of a stored point, and opens `reads_max` of them in turn.
+    /// Lists all files of a stored point, and opens `reads_max` of them in turn. It also opens some
+    /// of those whose storage class may lock them.
     ///
     /// # Errors
     /// With the first file that is missing, changed or unreadable, or if the store fails.
@@ -106,7 +107,8 @@ impl NeededFiles {
             self.note_intact(&file.header, file.bytes);
             self.last_reread.set(Some(file.header.name));
         }
-        let probes = self.next_probes(point, reads_max);
+        let cold = listed.iter().filter(|(_, file)| file.is_cold).map(|(name, _)| *name).collect();
+        let probes = self.next_probes(point, &cold, reads_max);
         let mut headers = archive.headers(&probes);
         while let Some(header) = headers.try_next().await? {
             self.compare_checksums(&header)?;
@@ -171,14 +173,18 @@ impl NeededFiles {
         in_turn(point, self.last_reread.get()).into_iter().take(count).take_while(pay).collect()
     }
 
-    /// Always has the oldest files, which a rule of the bucket would lock first.
-    fn next_probes(&self, point: Point, count: usize) -> Vec<FileName> {
+    /// Always has the oldest files, which an encryption key that was replaced and then lost would
+    /// lock, and cold ones.
+    fn next_probes(&self, point: Point, cold: &BTreeSet<FileName>, count: usize) -> Vec<FileName> {
         let names = in_turn(point, self.last_probed.get());
         if names.len() <= count {
             return names;
         }
         let oldest = point.base.names().take(1).chain([FileName::Log(point.base.after + 1)]);
-        oldest.chain(names.into_iter().take(count)).collect()
+        let (next, later) = names.split_at(count);
+        let cold = later.iter().filter(|name| cold.contains(name));
+        let cold = cold.take(count.max(NeededFiles::REMOTE_READS));
+        oldest.chain(cold.chain(next).copied()).collect()
     }
 }
 

@@ -103,7 +103,8 @@ impl<F: Files> Archive<F> {
         &self,
         times: RangeInclusive<Timestamp>,
     ) -> Result<Inspection, ArchiveError> {
-        let all = self.names(LOG_DIRECTORY).await?;
+        let listed = self.list(LOG_DIRECTORY, 0).await?;
+        let all = Vec::from_iter(listed.iter().map(|(name, _)| *name));
         let start = self.files_until(&all, *times.start()).await?.saturating_sub(1);
         let names = &all[start..self.files_until(&all, *times.end()).await?.max(start)];
         let mut samples = Samples {
@@ -111,7 +112,8 @@ impl<F: Files> Archive<F> {
             lost: lost_files(&all),
             headers: BTreeMap::new(),
         };
-        let mut round = first_round(names);
+        let cold = (0..names.len()).rev().filter(|at| listed[start + at].1.is_cold);
+        let mut round = first_round(names, cold);
         for _ in 0..ROUNDS_MAX {
             let chosen = Vec::from_iter(round.iter().map(|at| names[*at]));
             let mut headers = self.headers(&chosen);
@@ -153,11 +155,12 @@ fn lost_files(names: &[FileName]) -> BTreeSet<u64> {
     names.chunk_by(|name, next| name.next() == *next).map(|run| run[0].number() - 1).collect()
 }
 
-fn first_round(names: &[FileName]) -> Vec<usize> {
+/// `cold` has the files whose storage class may lock them, the newest first.
+fn first_round(names: &[FileName], cold: impl Iterator<Item = usize>) -> Vec<usize> {
     let spaced = (0..names.len()).step_by(names.len().div_ceil(SAMPLES_MAX).max(1));
     let newest = (0..names.len()).rev().take(NEWEST_FILES).step_by(NEWEST_FILES / SAMPLES_MAX);
     let after_holes = (1..names.len()).rev().filter(|at| names[at - 1].next() != names[*at]);
     Vec::from_iter(BTreeSet::from_iter(
-        spaced.chain(newest).chain(after_holes.take(BISECTIONS_MAX)),
+        spaced.chain(newest).chain(after_holes.take(BISECTIONS_MAX)).chain(cold.take(SAMPLES_MAX)),
     ))
 }

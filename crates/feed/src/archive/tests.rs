@@ -341,6 +341,29 @@ fn writer_notices_each_lost_or_cut_file_also_after_its_restart() {
 }
 
 #[test]
+fn cold_file_is_opened_by_the_next_check_and_by_an_overview() {
+    let mut rig = Rig::new(1).points(&Vec::from_iter(1..=4_000));
+    let point = rig.last.unwrap().point.unwrap();
+    let needed = NeededFiles::default();
+    assert_eq!(run(needed.check(&rig.archive, point, usize::MAX)), Ok(()));
+    for file in [30, 555, 3_998] {
+        // It has its size, but no content that could be read.
+        let bytes = rig.take(Log(file));
+        rig.archive.0.create(Log(file), vec![0; bytes.len()].into());
+        rig.archive.0.cold = [Log(file).to_string()].into();
+        let problem = ArchiveError::UnknownFormat(Log(file));
+        assert_eq!(run(needed.check(&rig.archive, point, 1)), Err(problem.clone()));
+        let found = run(rig.archive.overview(Timestamp(0)..=Timestamp(u64::MAX))).unwrap();
+        assert_eq!(found.problems, [problem]);
+
+        // A restored copy is readable, although the class stays.
+        rig.take(Log(file));
+        rig.archive.0.create(Log(file), bytes);
+        assert_eq!(run(needed.check(&rig.archive, point, 1)), Ok(()));
+    }
+}
+
+#[test]
 fn overview_and_search_read_few_headers() {
     let mut rig = Rig::new(1);
     for file in 1..=8_000 {

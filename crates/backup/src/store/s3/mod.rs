@@ -1,13 +1,15 @@
 //! S3 and compatible stores (decision 81). Only this module uses `object_store`.
 
+mod classes;
 mod object;
 
 use anyhow::{Context, anyhow, bail};
 use bytes::Bytes;
+use classes::ColdNames;
 use flotilla_feed::archive::ListedFile;
 use flotilla_types::Timestamp;
-use futures_util::TryStreamExt;
 use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey, Checksum};
+use object_store::list::{PaginatedListOptions, PaginatedListStore};
 use object_store::path::Path;
 use object_store::{
     ClientConfigKey, Error, GetOptions, ObjectStore, ObjectStoreExt, PutMode, RetryConfig,
@@ -20,6 +22,8 @@ use std::time::Duration;
 const TIMEOUT: &str = "120s";
 const RETRY_TIME_MAX: Duration = Duration::from_secs(20);
 const LIST_TRIES_MAX: usize = 5;
+/// Each error about the body of a listing has these words.
+const BROKEN_LISTING: &str = "list response";
 const SECRETS: [&str; 2] = ["AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"];
 
 /// An object, or the prefix of an archive.
@@ -30,6 +34,8 @@ pub(crate) struct S3 {
     builder: Box<AmazonS3Builder>,
     key: Path,
     has_conditions: bool,
+    /// A directory bucket of S3 Express cannot begin a listing after a key.
+    has_offsets: bool,
 }
 
 impl S3 {
@@ -40,6 +46,7 @@ impl S3 {
         let timeout = env::var("AWS_TIMEOUT").unwrap_or(TIMEOUT.to_owned());
         let mut builder = AmazonS3Builder::from_env()
             .with_bucket_name(bucket)
+            .with_http_connector(classes::Connector)
             .with_config(AmazonS3ConfigKey::Client(ClientConfigKey::Timeout), timeout)
             .with_retry(RetryConfig { retry_timeout: RETRY_TIME_MAX, ..RetryConfig::default() })
             // Not all compatible stores have it.
@@ -53,6 +60,7 @@ impl S3 {
             client: builder.build().map_err(explain).context("cannot set up S3")?,
             key: Path::parse(key).context("invalid name in the bucket")?,
             has_conditions: true,
+            has_offsets: !bucket.ends_with("--x-s3") && !bucket.ends_with("--xa-s3"),
         })
     }
 
@@ -95,7 +103,7 @@ impl S3 {
         // The library repeats a failed request, but not one whose response breaks off.
         for _ in 1..LIST_TRIES_MAX {
             match self.list_once(directory, start).await {
-                Err(error) if error.to_string().contains("list response") => {}
+                Err(error) if error.to_string().contains(BROKEN_LISTING) => {}
                 result => return result,
             }
         }
@@ -104,25 +112,30 @@ impl S3 {
 
     /// A page has up to 1,000 keys.
     async fn list_once(&self, directory: &str, start: &str) -> anyhow::Result<Vec<ListedFile>> {
-        let key = self.key_of(directory);
-        let prefix = format!("{key}/");
-        let mut objects = match start {
-            "" => self.client.list(Some(&key)),
-            _ => self
-                .client
-                .list_with_offset(Some(&key), &self.key_of(&format!("{directory}/{start}"))),
-        };
+        let prefix = format!("{}/", self.key_of(directory));
+        let offset = (self.has_offsets && !start.is_empty()).then(|| format!("{prefix}{start}"));
+        let mut options = PaginatedListOptions { offset, ..PaginatedListOptions::default() };
         let mut files = Vec::new();
-        while let Some(object) = objects.try_next().await.map_err(explain)? {
-            // Retention relies on the start, so a store must not be able to ignore it.
-            let name = object.location.as_ref().strip_prefix(&prefix).filter(|name| *name > start);
-            files.extend(name.map(|name| ListedFile {
-                path: format!("{directory}/{name}"),
-                bytes: object.size,
-                stored_at: Timestamp(object.last_modified.timestamp_millis().max(0) as u64),
-            }));
+        loop {
+            let page = self.client.list_paginated(Some(&prefix), options.clone()).await;
+            let page = page.map_err(explain)?;
+            let cold = page.result.extensions.get::<ColdNames>();
+            for object in &page.result.objects {
+                // Retention relies on the start, so a store must not be able to ignore it.
+                let name = object.location.as_ref().strip_prefix(&prefix);
+                let Some(name) = name.filter(|name| *name > start) else { continue };
+                files.push(ListedFile {
+                    path: format!("{directory}/{name}"),
+                    bytes: object.size,
+                    stored_at: Timestamp(object.last_modified.timestamp_millis().max(0) as u64),
+                    is_cold: cold.is_some_and(|cold| cold.0.contains(name)),
+                });
+            }
+            options.page_token = page.page_token.filter(|token| !token.is_empty());
+            if options.page_token.is_none() {
+                return Ok(files);
+            }
         }
-        Ok(files)
     }
 
     pub(super) async fn read(

@@ -5,7 +5,7 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use percent_encoding::percent_decode_str;
 use rustls::pki_types::PrivateKeyDer;
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
@@ -55,6 +55,8 @@ struct Response {
 
 struct State {
     objects: BTreeMap<String, Vec<u8>>,
+    /// The keys in the storage class `GLACIER`.
+    cold: BTreeSet<String>,
     requests: Vec<Request>,
     part: Option<Vec<u8>>,
     rule: Box<dyn FnMut(&Request) -> Action + Send>,
@@ -98,6 +100,7 @@ impl MockS3 {
             address: listener.local_addr().expect("an address"),
             state: Mutex::new(State {
                 objects: BTreeMap::new(),
+                cold: BTreeSet::new(),
                 requests: Vec::new(),
                 part: None,
                 rule,
@@ -118,6 +121,14 @@ impl MockS3 {
     pub(super) fn set_rule(&self, rule: impl FnMut(&Request) -> Action + Send + 'static) {
         self.state().rule = Box::new(rule);
         self.new_rule.notify_all();
+    }
+
+    /// Moves an object to `GLACIER`, as a lifecycle rule does.
+    pub(super) fn freeze(&self, key_end: &str) {
+        let mut state = self.state();
+        let key =
+            state.objects.keys().find(|key| key.ends_with(key_end)).expect("an object").clone();
+        state.cold.insert(key);
     }
 
     /// The requests since the last call.
@@ -202,6 +213,7 @@ impl State {
                 self.objects.remove(key);
                 Response::new(204, "")
             }
+            ("GET", _) if self.cold.contains(key) => request.error(403, "InvalidObjectState"),
             ("GET" | "HEAD", Some(object)) => Response::range(object, request.header("range")),
             ("GET" | "HEAD", None) => request.error(404, "NoSuchKey"),
             _ => request.error(405, "MethodNotAllowed"),
@@ -215,8 +227,9 @@ impl State {
         let mut objects = objects.filter(|(key, _)| key.starts_with(&request.query["prefix"]));
         let mut page = String::new();
         for (key, object) in objects.by_ref().take(PAGE_KEYS) {
+            let class = if self.cold.contains(key) { "GLACIER" } else { "STANDARD" };
             page += &format!(
-                "<Contents><Key>{key}</Key><Size>{}</Size>\
+                "<Contents><Key>{key}</Key><Size>{}</Size><StorageClass>{class}</StorageClass>\
                  <LastModified>2026-01-01T00:00:00Z</LastModified></Contents>",
                 object.len()
             );

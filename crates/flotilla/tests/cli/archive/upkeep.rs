@@ -60,6 +60,22 @@ fn locked_file_raises_the_alert_and_costs_only_its_points() {
 }
 
 #[test]
+fn file_in_a_cold_storage_class_is_noticed_although_older_ones_are_readable() {
+    const COLD: &str = "log/000000000004.flotilla";
+    let s3 = MockS3::start();
+    let site = Site::small().with_s3(s3.address);
+    let mut backup = site.back_up(&format!("{PROD} --check-files 0"));
+    for number in 0..6 {
+        site.succeed(&format!("put k {number}"));
+        catch_up(&mut backup);
+    }
+    s3.freeze(COLD);
+    wait_for("a repair", || backup.errors().find("can be restored again"));
+    assert!(backup.errors().contains(COLD), "{}", backup.errors());
+    site.assert_restored_by(PROD);
+}
+
+#[test]
 fn base_follows_a_request_and_a_long_log() {
     let site = Site::small();
     let mut backup = site.back_up("archive");
