@@ -16,6 +16,7 @@ const COUNT_MAX: usize = 1 << 20;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
     pub memory: MemoryBudget,
+    pub(super) has_default_memory: bool,
     pub value_bytes_max: ByteSize,
     pub requests_max: usize,
     pub http_connections_max: usize,
@@ -38,6 +39,7 @@ impl Limits {
         let connections = settings.http_connections_max.unwrap_or(connections_default);
         Ok(Limits {
             memory,
+            has_default_memory: settings.memory_bytes.is_none(),
             value_bytes_max,
             requests_max: in_range("--requests-max", requests, 1, COUNT_MAX)?,
             http_connections_max: in_range("--http-connections-max", connections, 1, COUNT_MAX)?,

@@ -19,7 +19,7 @@ const REQUESTS: &str = "`--request-bytes-max`";
 
 fn limits_in(container_mib: u64) -> Limits {
     let cgroup_bytes = Some(container_mib << 20);
-    let host = HostMemory { machine_bytes: None, cgroup_bytes, available_bytes: None };
+    let host = HostMemory { cgroup_bytes, ..HostMemory::default() };
     let memory_bytes = Some(choose_default(&host, 1).expect("enough memory"));
     Limits::check(&Settings { memory_bytes, ..Settings::default() }).expect("valid settings")
 }

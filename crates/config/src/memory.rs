@@ -107,6 +107,12 @@ impl Limits {
                 "its limits add up to {assigned}, and its budget is {total}: remove settings such \
                  as --request-bytes-max and --store-cache-bytes, or raise --memory-bytes"
             ))
+        } else if self.has_default_memory && host.cgroup_bytes.is_none() && host.has_hidden_cgroups
+        {
+            Some(format!(
+                "its container has no memory limit, and it cannot see one of its pod or task, so \
+                 it takes {total}: limit the container itself, or set --memory-bytes"
+            ))
         } else {
             None
         }
@@ -129,7 +135,7 @@ mod tests {
         HostMemory {
             machine_bytes: Some(machine_mib << 20),
             cgroup_bytes: cgroup_mib.map(|count| count << 20),
-            available_bytes: None,
+            ..HostMemory::default()
         }
     }
 
@@ -142,6 +148,19 @@ mod tests {
         assert_eq!(choose_default(&host(256, None), 1), Ok(mib(96)));
         let refusal = ConfigError::LowMemory { limit: mib(159), needed: mib(160) };
         assert_eq!(choose_default(&host(8000, Some(159)), 1), Err(refusal));
+    }
+
+    #[test]
+    fn container_that_sees_no_limit_starts_with_a_warning() {
+        let settings = Settings { memory_bytes: Some(mib(200)), ..Settings::default() };
+        let explicit = Limits::check(&settings).expect("valid settings");
+        let default = Limits { has_default_memory: true, ..explicit };
+        let container = |limit| HostMemory { has_hidden_cgroups: true, ..host(8000, limit) };
+        let warning = default.memory_warning(&container(None)).unwrap_or_default();
+        assert!(warning.contains("limit the container itself"), "{warning}");
+        assert_eq!(explicit.memory_warning(&container(None)), None);
+        assert_eq!(default.memory_warning(&container(Some(1000))), None);
+        assert_eq!(default.memory_warning(&host(8000, None)), None);
     }
 
     #[test]

@@ -5,7 +5,7 @@ use std::fs::read_to_string;
 use std::path::{Path, PathBuf};
 
 /// The memory of the machine, and the cgroup that allows the least of it.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct HostMemory {
     /// `None` without `/proc`.
     pub machine_bytes: Option<u64>,
@@ -13,6 +13,8 @@ pub struct HostMemory {
     pub cgroup_bytes: Option<u64>,
     /// Memory that programs can still get within both. It includes the page cache.
     pub available_bytes: Option<u64>,
+    /// Whether the process is in a container with cgroup v2, and so cannot see all limits.
+    pub has_hidden_cgroups: bool,
 }
 
 struct Cgroup {
@@ -43,6 +45,8 @@ impl HostMemory {
             machine_bytes,
             cgroup_bytes: cgroups.iter().map(|cgroup| cgroup.limit_bytes).min(),
             available_bytes: available.chain(size_of(&machine, "MemAvailable:")).min(),
+            // Each cgroup has this file, except for the real root.
+            has_hidden_cgroups: root.join("sys/fs/cgroup/cgroup.type").exists(),
         }
     }
 }
@@ -134,6 +138,14 @@ mod tests {
         let memory = read("5:cpu:/\n4:memory:/docker/a:b\n0::/\n", &files);
         assert_eq!(memory.cgroup_bytes, Some(2000));
         assert_eq!(memory.available_bytes, Some(1700));
+    }
+
+    #[test]
+    fn container_with_cgroup_v2_knows_that_its_parents_are_hidden() {
+        let container = read("0::/\n", &[("cgroup.type", "domain\n"), ("memory.max", "max\n")]);
+        assert!(container.has_hidden_cgroups && container.cgroup_bytes.is_none());
+        let service = read("0::/a\n", &[("a/cgroup.type", "domain\n"), ("a/memory.max", "max\n")]);
+        assert!(!service.has_hidden_cgroups);
     }
 
     #[test]
