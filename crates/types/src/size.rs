@@ -4,7 +4,8 @@ use serde::Deserialize;
 use std::fmt;
 use std::str::FromStr;
 
-/// In files and flags: `"64MiB"`, `"1.5gib"`, `"100"`, or as in Kubernetes, `"2Gi"` and `"500M"`.
+/// In files and flags: `"64MiB"`, `"1.5gib"`, `"100"`, or as in Kubernetes, `"2Gi"`, `".5Gi"`,
+/// `"500M"` and `"1e9"`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Deserialize)]
 #[serde(try_from = "String")]
 pub struct ByteSize(pub u64);
@@ -17,7 +18,12 @@ impl FromStr for ByteSize {
     fn from_str(text: &str) -> Result<ByteSize, String> {
         let number = text.trim().trim_end_matches(|c: char| c.is_ascii_alphabetic());
         let unit = &text.trim()[number.len()..];
-        let bytes = factor_of(unit).and_then(|factor| multiply(number.trim(), factor));
+        let bytes = match number.split_once(['e', 'E']) {
+            Some((number, exponent)) if unit.is_empty() => {
+                power_of_ten(exponent).and_then(|factor| multiply(number, factor))
+            }
+            _ => factor_of(unit).and_then(|factor| multiply(number.trim(), factor)),
+        };
         bytes.map(ByteSize).ok_or_else(|| {
             format!(
                 "invalid size {text:?}: expected a number with B, KiB, MiB, GiB or TiB, such as \
@@ -37,13 +43,22 @@ fn factor_of(unit: &str) -> Option<u64> {
     binary.map(|power| 1 << (10 * power)).or(decimal.map(|power| 1_000_u64.pow(power as u32)))
 }
 
+fn power_of_ten(exponent: &str) -> Option<u64> {
+    10_u64.checked_pow(exponent.parse().ok()?)
+}
+
 /// Rounds down to whole bytes. A fraction without a unit is probably a mistake.
 fn multiply(number: &str, factor: u64) -> Option<u64> {
-    let (whole, fraction) = number.split_once('.').filter(|_| factor > 1).unwrap_or((number, "0"));
-    let numerator: u64 = fraction.parse().ok().filter(|_| !fraction.starts_with('+'))?;
+    let number = number.strip_prefix('+').unwrap_or(number);
+    let (whole, fraction) = number.split_once('.').filter(|_| factor > 1).unwrap_or((number, ""));
+    let digits = [whole, fraction].concat();
+    if digits.is_empty() || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
+        return None;
+    }
+    let value = |digits: &str| if digits.is_empty() { Some(0) } else { digits.parse::<u64>().ok() };
     let denominator = 10_u128.checked_pow(fraction.len().try_into().ok()?)?;
-    let part = u128::from(numerator) * u128::from(factor) / denominator;
-    whole.parse::<u64>().ok()?.checked_mul(factor)?.checked_add(part as u64)
+    let part = u128::from(value(fraction)?) * u128::from(factor) / denominator;
+    value(whole)?.checked_mul(factor)?.checked_add(part as u64)
 }
 
 impl TryFrom<String> for ByteSize {

@@ -4,6 +4,7 @@ mod archive;
 mod backup;
 mod bad_gateway;
 mod chaos;
+mod chart_values;
 mod check;
 mod collections;
 mod commands;

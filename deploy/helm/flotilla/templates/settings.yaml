@@ -4,9 +4,9 @@
 {{- $_ := set $commands "leaders" (concat (list "cluster" "prefer-leaders") $names) }}
 {{- end }}
 {{- range $db, $limit := .Values.databases }}
-{{- $size := printf "--bytes-max=%s" $limit.bytesMax }}
-{{- $args := list "db" "set" $db (eq $limit.bytesMax "none" | ternary "--none" $size) }}
-{{- if and $limit.cache (ne $limit.bytesMax "none") }}{{ $args = append $args "--cache" }}{{ end }}
+{{- $size := include "flotilla.databaseLimit" (dict "db" $db "size" $limit.bytesMax) }}
+{{- $args := list "db" "set" $db (eq $size "none" | ternary "--none" (printf "--bytes-max=%s" $size)) }}
+{{- if and $limit.cache (ne $size "none") }}{{ $args = append $args "--cache" }}{{ end }}
 {{- if $limit.force }}{{ $args = append $args "--yes" }}{{ end }}
 {{- $_ := set $commands (printf "db-%s" $db) $args }}
 {{- end }}
