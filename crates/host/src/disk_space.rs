@@ -1,19 +1,22 @@
 //! Watches the free space on the file system of the data directory. Below a reserve, the node
 //! refuses most writes, so that deletes, compactions and restarts still work.
 
+use crate::disk_quota;
 use flotilla_node::MemoryBudget;
-use flotilla_storage::disk::FileDisk;
+use flotilla_storage::disk::{FileDisk, quota};
 use std::path::{Path, PathBuf};
+use std::thread::{self, JoinHandle};
 
 /// Enough for two segments of the log and a checkpoint. On a small file system, the reserve is an
 /// eighth of it.
-const RESERVE_BYTES: u64 = 256 << 20;
+pub(crate) const RESERVE_BYTES: u64 = 256 << 20;
 
 #[derive(Debug)]
 pub struct DiskSpace {
     path: PathBuf,
     is_low: bool,
     found: Option<Space>,
+    quota_thread: Option<JoinHandle<()>>,
 }
 
 /// The space on a file system.
@@ -37,11 +40,12 @@ impl Space {
 impl DiskSpace {
     /// Watches the file system of `path`. Its space counts as sufficient until the first check.
     pub fn of(path: &Path) -> DiskSpace {
-        DiskSpace { path: path.to_owned(), is_low: false, found: None }
+        DiskSpace { path: path.to_owned(), is_low: false, found: None, quota_thread: None }
     }
 
     /// Checks the free space. Returns whether it is low if this changed.
     pub fn check(&mut self) -> Option<bool> {
+        self.follow_quota();
         // If the file system does not report its space, writes may fail later.
         let (free, total) = FileDisk::read_only(&self.path).space()?;
         let is_low = is_low(free, total, self.is_low);
@@ -49,6 +53,16 @@ impl DiskSpace {
         self.is_low = is_low;
         self.found = Some(Space { free, total, is_low });
         has_changed.then_some(is_low)
+    }
+
+    fn follow_quota(&mut self) {
+        let is_idle = self.quota_thread.as_ref().is_none_or(JoinHandle::is_finished);
+        if is_idle && quota::take_refusal() {
+            let path = self.path.clone();
+            let thread = thread::Builder::new().name("quota".to_owned());
+            // If it does not start, the next refusal is another chance.
+            self.quota_thread = thread.spawn(move || disk_quota::follow(&path)).ok();
+        }
     }
 
     pub fn path(&self) -> &Path {
@@ -66,7 +80,7 @@ fn reserve_of(total: u64) -> u64 {
 }
 
 /// The space stays low until slightly more than the reserve is free.
-fn is_low(free: u64, total: u64, was_low: bool) -> bool {
+pub(crate) fn is_low(free: u64, total: u64, was_low: bool) -> bool {
     let reserve = reserve_of(total);
     free < if was_low { reserve + reserve / 8 } else { reserve }
 }

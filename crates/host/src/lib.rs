@@ -4,6 +4,7 @@
 pub mod async_thread;
 pub mod clock;
 pub mod data_dir;
+mod disk_quota;
 pub mod disk_space;
 pub mod error;
 pub mod file_limit;

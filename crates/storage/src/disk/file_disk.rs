@@ -8,7 +8,7 @@
     reason = "the Raft log accesses files only through this type"
 )]
 
-use super::{Disk, DiskError, FileId, LOCK_NAME};
+use super::{Disk, DiskError, FileId, LOCK_NAME, quota};
 use flotilla_types::ColdSort;
 use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate, statvfs};
 use std::fs::{self, File, OpenOptions, TryLockError};
@@ -83,18 +83,22 @@ impl FileDisk {
     }
 
     /// The bytes that this process may still write to the file system, and its size. `None` if the
-    /// file system does not report them.
+    /// file system does not report them. Both respect a [`quota`], once it is known.
     pub fn space(&self) -> Option<(u64, u64)> {
         let found = statvfs(&self.dir).ok()?;
-        Some((found.f_bavail * found.f_frsize, found.f_blocks * found.f_frsize))
+        let free = found.f_bavail * found.f_frsize;
+        let total = found.f_blocks * found.f_frsize;
+        let Some(quota) = quota::known() else { return Some((free, total)) };
+        Some((free.min(quota.free_bytes), total.min(quota.limit_bytes())))
     }
 
-    /// The free bytes with those that the file system keeps for root. `None` for any other user.
+    /// The free bytes with those that the file system keeps for root. `None` for any other user,
+    /// and under a quota.
     pub(crate) fn space_of_root(&self) -> Option<u64> {
         /// ext4 counts up to so many bytes as free that not even root gets.
         const UNUSABLE_BYTES: u64 = 16 << 20;
         static IS_ROOT: LazyLock<bool> = LazyLock::new(is_root_of_machine);
-        if !*IS_ROOT {
+        if !*IS_ROOT || quota::known().is_some() {
             return None;
         }
         let found = statvfs(&self.dir).ok()?;

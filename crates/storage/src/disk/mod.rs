@@ -13,6 +13,7 @@
 
 mod file_disk;
 mod known_files;
+pub mod quota;
 mod simulated;
 mod simulated_content;
 
@@ -128,9 +129,7 @@ impl DiskError {
 
     fn of(source: io::Error, attempted: &'static str, path: String, offset: u64) -> DiskError {
         match source.kind() {
-            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
-                DiskError::Full { attempted, path }
-            }
+            _ if quota::note_if_full(&source) => DiskError::Full { attempted, path },
             io::ErrorKind::ReadOnlyFilesystem => DiskError::ReadOnly { attempted, path },
             io::ErrorKind::PermissionDenied => DiskError::Permission { attempted, path },
             _ => DiskError::Io { attempted, path, offset, source },

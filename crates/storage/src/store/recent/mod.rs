@@ -182,7 +182,8 @@ impl<S: StateStore> RecentStore<S> {
                 layers.written.sorted = SortedRows::default();
                 layers.tombstones -= layers.written_tombstones;
             }
-            Err(StoreError::DiskFull(_)) => {
+            Err(StoreError::DiskFull(ref source)) => {
+                crate::disk::quota::note_if_full(source);
                 self.change().take_back();
                 self.release_reserve_for_deletes();
             }
