@@ -8,12 +8,12 @@
     reason = "the Raft log accesses files only through this type"
 )]
 
-use super::{Disk, DiskError, FileId, LOCK_NAME};
+use super::{Disk, DiskError, FileId, LOCK_NAME, quota};
 use flotilla_types::ColdSort;
-use std::ffi::CString;
+use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate, statvfs};
 use std::fs::{self, File, OpenOptions, TryLockError};
+use std::num::NonZeroU64;
 use std::os::fd::AsRawFd;
-use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
@@ -83,32 +83,26 @@ impl FileDisk {
     }
 
     /// The bytes that this process may still write to the file system, and its size. `None` if the
-    /// file system does not report them.
+    /// file system does not report them. Both respect a [`quota`], once it is known.
     pub fn space(&self) -> Option<(u64, u64)> {
-        let found = self.file_system()?;
-        Some((found.f_bavail * found.f_frsize, found.f_blocks * found.f_frsize))
+        let found = statvfs(&self.dir).ok()?;
+        let free = found.f_bavail * found.f_frsize;
+        let total = found.f_blocks * found.f_frsize;
+        let Some(quota) = quota::known() else { return Some((free, total)) };
+        Some((free.min(quota.free_bytes), total.min(quota.limit_bytes())))
     }
 
-    /// The free bytes with those that the file system keeps for root. `None` for any other user.
+    /// The free bytes with those that the file system keeps for root. `None` for any other user,
+    /// and under a quota.
     pub(crate) fn space_of_root(&self) -> Option<u64> {
         /// ext4 counts up to so many bytes as free that not even root gets.
         const UNUSABLE_BYTES: u64 = 16 << 20;
         static IS_ROOT: LazyLock<bool> = LazyLock::new(is_root_of_machine);
-        if !*IS_ROOT {
+        if !*IS_ROOT || quota::known().is_some() {
             return None;
         }
-        let found = self.file_system()?;
+        let found = statvfs(&self.dir).ok()?;
         Some((found.f_bfree * found.f_frsize).saturating_sub(UNUSABLE_BYTES))
-    }
-
-    #[allow(unsafe_code, reason = "std has no function for the free space of a file system")]
-    fn file_system(&self) -> Option<libc::statvfs> {
-        let path = CString::new(self.dir.as_os_str().as_bytes()).ok()?;
-        let mut found = std::mem::MaybeUninit::<libc::statvfs>::uninit();
-        // SAFETY: the path ends with a zero byte, and the call fills the struct if it succeeds.
-        let known = unsafe { libc::statvfs(path.as_ptr(), found.as_mut_ptr()) } == 0;
-        // SAFETY: the call has filled the struct.
-        known.then(|| unsafe { found.assume_init() })
     }
 
     /// Lets the disk write what is only in memory, and waits for the part that it was writing. This
@@ -122,11 +116,9 @@ impl FileDisk {
     }
 
     /// Gives a file this much space, without writing to it.
-    #[allow(unsafe_code, reason = "std cannot allocate the space of a file")]
     pub(crate) fn allocate(&self, file: &DiskFile, bytes: u64) -> Result<(), DiskError> {
-        // SAFETY: the call uses no memory.
-        let result = unsafe { libc::fallocate(file.file.as_raw_fd(), 0, 0, bytes.cast_signed()) };
-        file.on(if result == 0 { Ok(()) } else { Err(std::io::Error::last_os_error()) }, "grow", 0)
+        let result = fallocate(&file.file, FallocateFlags::empty(), 0, bytes);
+        file.on(result.map_err(Into::into), "grow", 0)
     }
 
     /// The space that a file really takes.
@@ -172,10 +164,8 @@ impl DiskFile {
 }
 
 /// Root in a rootless container is another user to the file system.
-#[allow(unsafe_code, reason = "std does not know the user")]
 fn is_root_of_machine() -> bool {
-    // SAFETY: it takes no arguments, and cannot fail.
-    let is_root = unsafe { libc::geteuid() } == 0;
+    let is_root = rustix::process::geteuid().is_root();
     let map = std::fs::read_to_string("/proc/self/uid_map");
     is_root && map.map_or(true, |map| map.split_whitespace().take(2).eq(["0", "0"]))
 }
@@ -260,12 +250,11 @@ impl Disk for FileDisk {
         file.on(file.file.sync_data(), "sync", 0)
     }
 
-    #[allow(unsafe_code, reason = "std has no function for advice about a file")]
     fn evict(&self, file: &DiskFile, end: u64) {
         // A length of 0 would mean the whole file.
-        let Ok(length @ 1..) = libc::off_t::try_from(end) else { return };
-        // SAFETY: the call uses no memory.
-        unsafe { libc::posix_fadvise(file.file.as_raw_fd(), 0, length, libc::POSIX_FADV_DONTNEED) };
+        if let Some(length) = NonZeroU64::new(end) {
+            let _ = fadvise(&file.file, 0, Some(length), Advice::DontNeed);
+        }
     }
 
     fn sync_dir(&self) -> Result<(), DiskError> {
