@@ -5,7 +5,7 @@
 //! temporary file until a write fails. Probes run only while the space is low, because they take
 //! all of it for a moment.
 
-use crate::disk_space::{RESERVE_BYTES, is_low};
+use flotilla_storage::disk::low_space::{RESERVE_BYTES, is_low};
 use flotilla_storage::disk::quota::{self, Quota};
 use flotilla_types::{ByteSize, Rng};
 use std::io::{self, Write};

@@ -13,6 +13,7 @@
 
 mod file_disk;
 mod known_files;
+pub mod low_space;
 pub mod quota;
 mod simulated;
 mod simulated_content;

@@ -1,5 +1,6 @@
 //! Classifies the errors of the engine.
 
+use crate::disk::quota;
 use crate::store::StoreError;
 use std::io::ErrorKind;
 
@@ -13,11 +14,7 @@ pub(super) fn store_error(attempted: &str, error: lsm_tree::Error) -> StoreError
     };
     match error {
         _ if is_damage(&error) => StoreError::Damaged(detail),
-        lsm_tree::Error::Io(source)
-            if matches!(source.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) =>
-        {
-            StoreError::DiskFull(source)
-        }
+        lsm_tree::Error::Io(source) if quota::note_if_full(&source) => StoreError::DiskFull(source),
         lsm_tree::Error::Io(source) => StoreError::Io { detail, source: Some(source) },
         _ => StoreError::Format(detail),
     }

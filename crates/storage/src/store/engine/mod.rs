@@ -180,6 +180,7 @@ impl Engine {
         let rows = added.iter().map(|table| table.metadata.item_count).sum();
         self.change(Change { removed: Vec::new(), added, run: None, keeps_rows: false })?;
         self.merges.note_checkpoint(rows);
+        self.count_backlog();
         Ok(())
     }
 

@@ -1,5 +1,7 @@
 //! How much of the free space merges may use.
 
+use crate::disk::low_space::is_low;
+
 const MIB: u64 = 1 << 20;
 
 /// The file system of the store, in bytes.
@@ -31,12 +33,12 @@ impl Space {
     }
 
     pub(super) fn accepts_puts(self) -> bool {
-        self.free >= (256 * MIB).min(self.total / 8)
+        !is_low(self.free, self.total, false)
     }
 
     /// Whether a node that refuses puts accepts them again, if it gets so many more bytes.
     pub(super) fn resumes_puts(self, bytes: u64) -> bool {
-        self.free + bytes >= (256 * MIB).min(self.total / 8) / 8 * 9
+        !is_low(self.free + bytes, self.total, true)
     }
 
     /// Whether so many more bytes, and the next file of the log, could end the puts.

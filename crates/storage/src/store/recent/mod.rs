@@ -182,8 +182,7 @@ impl<S: StateStore> RecentStore<S> {
                 layers.written.sorted = SortedRows::default();
                 layers.tombstones -= layers.written_tombstones;
             }
-            Err(StoreError::DiskFull(ref source)) => {
-                crate::disk::quota::note_if_full(source);
+            Err(StoreError::DiskFull(_)) => {
                 self.change().take_back();
                 self.release_reserve_for_deletes();
             }

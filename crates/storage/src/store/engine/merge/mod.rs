@@ -246,7 +246,7 @@ impl Engine {
         Ok(())
     }
 
-    fn count_backlog(&self) {
+    pub(super) fn count_backlog(&self) {
         let tables = self.tables();
         let table_bytes = tables.totals.sizes(&self.options).table_bytes;
         self.merges.reserved_bytes.store(lock(&self.reserve).bytes, Relaxed);
