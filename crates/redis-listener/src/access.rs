@@ -1,5 +1,6 @@
 //! The user of a connection. The password of `AUTH` is a token.
 
+use crate::activity::Activity;
 use crate::operator::client_id;
 use crate::{RedisServer, surplus};
 use flotilla_api::Token;
@@ -17,6 +18,7 @@ use std::sync::Arc;
 pub(super) struct Access<'a> {
     server: &'a RedisServer,
     client: &'a Client,
+    activity: &'a Activity,
     address: IpAddr,
     /// The hash of the public key in the client's certificate.
     client_key: Option<TokenHash>,
@@ -36,12 +38,14 @@ impl<'a> Access<'a> {
     pub(super) fn new(
         server: &'a RedisServer,
         client: &'a Client,
+        activity: &'a Activity,
         address: IpAddr,
         client_key: Option<TokenHash>,
     ) -> Access<'a> {
         Access {
             server,
             client,
+            activity,
             address,
             client_key,
             token: None,
@@ -66,6 +70,7 @@ impl<'a> Access<'a> {
     fn identify_again(&mut self) {
         self.caller = None;
         let token = self.token.or(self.client_key);
+        self.activity.note_token(token);
         self.identity = self.identify(token);
         self.has_old_token = token.is_some_and(|token| self.server.node.is_old_token(token));
         match name_of(&self.identity) {

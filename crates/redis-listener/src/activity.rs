@@ -1,9 +1,18 @@
-//! Records what each connection waits for, and closes those that have waited too long.
+//! Records what each connection waits for. Dismisses those that have waited too long, and limits
+//! the time that a dismissed one has for its last replies (decision 100).
 
-use crate::RedisServer;
-use flotilla_listener::serve::Tasks;
+use crate::{RedisServer, surplus};
+use flotilla_api::http::TIMEOUT_DEFAULT;
+use flotilla_listener::access::{Identity, identify};
+use flotilla_listener::clients::Client;
+use flotilla_protocol::access::TokenHash;
+use flotilla_redis::Dismissal;
+use flotilla_redis::sentinel::SentinelNode;
 use std::cell::Cell;
+use std::future::poll_fn;
+use std::pin::Pin;
 use std::rc::Rc;
+use std::task::Poll;
 use std::time::Duration;
 
 const LOG_TARGET: &str = "flotilla_server::redis::activity";
@@ -13,12 +22,17 @@ pub(super) const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
 const UNREAD_TIME_MAX: Duration = Duration::from_secs(60);
 /// The same while memory for replies is short.
 const CROWDED_UNREAD_TIME_MAX: Duration = Duration::from_secs(1);
+/// The same once the client is dismissed.
+const DISMISSED_UNREAD_TIME_MAX: Duration = Duration::from_secs(1);
+/// A dismissed connection has as long for its last replies as a request has for its result.
+const DISMISSED_TIME_MAX: Duration = TIMEOUT_DEFAULT;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Wait {
+    #[default]
+    Handshake,
     /// The node, which has its own timeout.
     Node,
-    #[default]
     NextCommand,
     RestOfCommand,
     /// The keys of a blocking command.
@@ -26,10 +40,18 @@ pub(super) enum Wait {
     ClientToRead,
 }
 
+/// Its times are numbers of sweeps.
 #[derive(Default)]
 pub(super) struct Activity {
     wait: Cell<Wait>,
     since_sweep: Cell<u32>,
+    /// When it was opened, if it is over the limit of connections.
+    surplus_since: Option<u32>,
+    token: Cell<Option<TokenHash>>,
+    dismissal: Dismissal,
+    dismissed_since: Cell<Option<u32>>,
+    /// It is dismissed, and may not wait for anything any more.
+    is_overdue: Cell<bool>,
 }
 
 /// An open connection. Sweeps check it until this is dropped.
@@ -44,11 +66,63 @@ impl Activity {
         self.wait.set(wait);
         self.since_sweep.set(sweep);
     }
+
+    pub(super) fn note_token(&self, token: Option<TokenHash>) {
+        self.token.set(token);
+    }
+
+    pub(super) fn dismissal(&self) -> &Dismissal {
+        &self.dismissal
+    }
+
+    /// Runs a part of the connection. `None` if it would have to wait although it is overdue.
+    pub(super) async fn unless_overdue<T>(
+        &self,
+        server: &RedisServer,
+        mut work: Pin<&mut impl Future<Output = T>>,
+    ) -> Option<T> {
+        poll_fn(|cx| {
+            self.dismissal.register(cx.waker());
+            // This comes first, because the work restarts the time of its wait.
+            let is_overdue = self.check_overdue(server);
+            match work.as_mut().poll(cx) {
+                Poll::Pending if is_overdue => Poll::Ready(None),
+                result => result.map(Some),
+            }
+        })
+        .await
+    }
+
+    fn check_overdue(&self, server: &RedisServer) -> bool {
+        if !self.dismissal.has_begun() {
+            return false;
+        }
+        let since = self.dismissed_since.get().unwrap_or(server.sweeps.get());
+        self.dismissed_since.set(Some(since));
+        let is_futile = match self.wait.get() {
+            Wait::Handshake => true,
+            Wait::ClientToRead => {
+                time_since(self.since_sweep.get(), server) >= DISMISSED_UNREAD_TIME_MAX
+            }
+            _ => false,
+        };
+        let is_revoked =
+            |token| matches!(identify(token, &server.options, &server.node), Identity::Unknown);
+        let is_overdue = self.is_overdue.get()
+            || is_futile
+            || time_since(since, server) > DISMISSED_TIME_MAX
+            || self.token.get().is_some_and(is_revoked)
+            || server.node.observation().is_cut_off;
+        self.is_overdue.set(is_overdue);
+        is_overdue
+    }
 }
 
 impl Registration<'_> {
-    pub(super) fn new(server: &RedisServer, id: u64) -> Registration<'_> {
-        let activity = Rc::default();
+    pub(super) fn new<'a>(server: &'a RedisServer, client: &Client) -> Registration<'a> {
+        let id = client.id();
+        let surplus_since = client.is_surplus().then(|| server.sweeps.get());
+        let activity = Rc::new(Activity { surplus_since, ..Activity::default() });
         server.open.borrow_mut().insert(id, Rc::clone(&activity));
         server.metrics.accepted.increment();
         server.metrics.connections.increment();
@@ -68,18 +142,18 @@ impl Drop for Registration<'_> {
     }
 }
 
-/// While the server shuts down, this also closes the connections that wait for a command.
-pub(super) fn close_stalled(server: &RedisServer, tasks: &mut Tasks) {
-    let is_draining = server.is_draining.get();
+/// Dismisses the stalled connections, or all of them if the server stops. Wakes the overdue ones.
+pub(super) fn sweep(server: &RedisServer) {
     let unread_time_max =
         if server.unread.is_crowded() { CROWDED_UNREAD_TIME_MAX } else { UNREAD_TIME_MAX };
     for (&id, activity) in server.open.borrow().iter() {
-        let waited = SWEEP_INTERVAL * (server.sweeps.get() - activity.since_sweep.get());
-        match activity.wait.get() {
-            Wait::NextCommand | Wait::RestOfCommand | Wait::Blocked if is_draining => {
-                tasks.close(id)
-            }
-            Wait::RestOfCommand if waited > server.options.body_timeout => tasks.close(id),
+        let waited = time_since(activity.since_sweep.get(), server);
+        let is_expired = |since| time_since(since, server) > surplus::CONNECTION_TIME_MAX;
+        let must_end = match activity.wait.get() {
+            _ if activity.dismissal.has_begun() => activity.check_overdue(server),
+            _ if server.is_stopping.get() => true,
+            _ if activity.surplus_since.is_some_and(is_expired) => true,
+            Wait::RestOfCommand => waited > server.options.body_timeout,
             Wait::ClientToRead if waited > unread_time_max => {
                 let seconds = unread_time_max.as_secs();
                 tracing::warn!(
@@ -87,9 +161,16 @@ pub(super) fn close_stalled(server: &RedisServer, tasks: &mut Tasks) {
                     id,
                     "closing a Redis connection: it read no reply for {seconds} s"
                 );
-                tasks.close(id);
+                true
             }
-            _ => {}
+            _ => false,
+        };
+        if must_end {
+            activity.dismissal.begin();
         }
     }
+}
+
+fn time_since(sweep: u32, server: &RedisServer) -> Duration {
+    SWEEP_INTERVAL * (server.sweeps.get() - sweep)
 }

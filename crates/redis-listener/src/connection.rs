@@ -12,17 +12,20 @@ use flotilla_listener::client_socket::ClientSocket;
 use flotilla_listener::clients::Client;
 use flotilla_network::tls::Socket;
 use flotilla_redis::{Connection, NO_PLACE, Transport, TransportError};
-use futures_util::future::AbortHandle;
 use std::io;
 use std::os::fd::AsRawFd;
+use std::pin::pin;
 use std::time::Duration;
-use tokio::io::AsyncWriteExt;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 const LOG_TARGET: &str = "flotilla_server::redis::connection";
 
 const CLOSE_TIME_MAX: Duration = Duration::from_secs(1);
+/// Pools do not notice that an idle connection has closed, and a stopping node must not wait for
+/// them. So a dismissed client that was owed nothing has only this long to send further bytes.
+const IDLE_CLOSE_TIME: Duration = Duration::from_millis(100);
 /// If its input ends within a command, a client is still sending. Its earlier commands wait this
 /// long for each further part, and in all, so that they share a commit.
 const GATHER_PAUSE: Duration = Duration::from_millis(1);
@@ -35,32 +38,37 @@ pub(super) async fn serve(
     socket: TcpStream,
     client: &Client,
     activity: &Activity,
-    task: AbortHandle,
 ) -> io::Result<()> {
     let addresses = Addresses {
         client: socket.peer_addr()?,
         listener: socket.local_addr()?,
         descriptor: socket.as_raw_fd(),
     };
-    let Some(socket) = open(&server.options, socket).await? else { return Ok(()) };
-    let listed = server.shared.tools.clients.add(client_id(server, client), addresses, task);
+    let opened = activity.unless_overdue(server, pin!(open(&server.options, socket))).await;
+    let Some(socket) = opened.transpose()?.flatten() else { return Ok(()) };
+    let dismissal = activity.dismissal().clone();
+    let listed = server.shared.tools.clients.add(client_id(server, client), addresses, dismissal);
     if let Some(sentinel) = server.shared.sentinel.get() {
         let is_reader =
             sentinel.expects_reader(addresses.client.ip(), server.node.clock().instant());
         listed.details().is_reader = is_reader;
     }
     let buffers = listed.buffers();
-    let user = Box::new(Access::new(server, client, addresses.client.ip(), socket.client_key()));
+    let user = Access::new(server, client, activity, addresses.client.ip(), socket.client_key());
     let tools = Box::new(Observer::new(server, listed));
-    let mut connection = Connection::new(&server.service, user, tools);
+    let mut connection = Connection::new(&server.service, Box::new(user), tools);
     let socket = ClientSocket::new(socket, server.node.admission(), &server.options.memory);
     let mut transport = SocketTransport::new(socket, server, activity, &buffers);
-    let ended = serve_commands(server, &mut connection, &mut transport).await;
+    let ended = {
+        let commands = pin!(serve_commands(server, &mut connection, &mut transport));
+        activity.unless_overdue(server, commands).await
+    };
     connection.free_input();
     match ended {
-        Ok(()) => {}
-        Err(TransportError::Socket(error)) => return Err(error),
-        Err(limit) => {
+        // An overdue connection abandons its commands in flight, but may have earlier replies.
+        None | Some(Ok(())) => {}
+        Some(Err(TransportError::Socket(error))) => return Err(error),
+        Some(Err(limit)) => {
             tracing::warn!(
                 target: LOG_TARGET,
                 client = %addresses.client,
@@ -72,13 +80,16 @@ pub(super) async fn serve(
             transport.replies().push(Value::error(limit), connection.session().protocol());
         }
     }
-    transport.finish().await?;
-    close(transport.socket.into_inner(), b"").await
+    let finished = activity.unless_overdue(server, pin!(transport.finish())).await;
+    finished.ok_or(io::ErrorKind::TimedOut)??;
+    drop(connection);
+    let silence_max = if transport.was_dismissed_idle() { IDLE_CLOSE_TIME } else { CLOSE_TIME_MAX };
+    close_within(transport.socket.into_inner(), b"", silence_max).await
 }
 
 /// Answers a connection over the limit.
 pub(super) async fn refuse(options: &ListenerOptions, socket: TcpStream) -> io::Result<()> {
-    let socket = tokio::time::timeout(CLOSE_TIME_MAX, accept(options, socket)).await??;
+    let socket = timeout(CLOSE_TIME_MAX, accept(options, socket)).await??;
     close(socket, format!("-{NO_PLACE}\r\n").as_bytes()).await
 }
 
@@ -102,15 +113,21 @@ async fn accept(options: &ListenerOptions, socket: TcpStream) -> io::Result<Sock
     }
 }
 
-pub(super) async fn close(mut socket: Socket, last: &[u8]) -> io::Result<()> {
+pub(super) async fn close(socket: Socket, last: &[u8]) -> io::Result<()> {
+    close_within(socket, last, CLOSE_TIME_MAX).await
+}
+
+/// Ends early if the client sends nothing within `silence_max`.
+async fn close_within(mut socket: Socket, last: &[u8], silence_max: Duration) -> io::Result<()> {
     let close = async {
         socket.write_all(last).await?;
         socket.shutdown().await?;
         // Closing a socket with unread data resets the connection, and the client loses its
         // replies.
+        timeout(silence_max, socket.read_u8()).await??;
         tokio::io::copy(&mut socket, &mut tokio::io::sink()).await
     };
-    tokio::time::timeout(CLOSE_TIME_MAX, close).await?.map(drop)
+    timeout(CLOSE_TIME_MAX, close).await?.map(drop)
 }
 
 async fn serve_commands(

@@ -5,7 +5,7 @@
 //! | Module | Content |
 //! |---|---|
 //! | `connection`, `transport`, `input` | the socket, and its flow control |
-//! | `activity` | finds stalled connections |
+//! | `activity` | finds stalled connections, and ends dismissed ones in time |
 //! | `backlog` | commands that wait until the client reads earlier replies |
 //! | `surplus` | connections over the limit, for administrators |
 //! | `access` | the user of a connection |
@@ -40,7 +40,6 @@ use flotilla_redis::sentinel::Sentinel;
 use flotilla_redis::{Settings, Shared, Subscribers};
 use flotilla_runtime::handle::NodeHandle;
 use flotilla_types::{Pool, Rng};
-use futures_util::future::{AbortHandle, Abortable};
 use operator::SharedTools;
 use operator::statistics::Rate;
 use std::cell::{Cell, RefCell};
@@ -84,7 +83,7 @@ struct RedisServer {
     /// The number of sweeps so far: a cheap clock.
     sweeps: Cell<u32>,
     rate: Rate,
-    is_draining: Rc<Cell<bool>>,
+    is_stopping: Cell<bool>,
 }
 
 impl RedisShared {
@@ -126,7 +125,7 @@ impl RedisShared {
                 open: RefCell::default(),
                 sweeps: Cell::new(0),
                 rate: Rate::default(),
-                is_draining: Rc::default(),
+                is_stopping: Cell::new(false),
                 shared: self,
             };
             let server = Rc::new(server);
@@ -186,12 +185,8 @@ impl RedisShared {
 /// An error of a connection only means that its client has disconnected.
 impl Service for RedisServer {
     async fn serve(self: Rc<Self>, socket: TcpStream, _from: IpAddr, client: Client) {
-        let registration = Registration::new(&self, client.id());
-        let activity = registration.activity();
-        // `CLIENT KILL` ends the connection from another thread.
-        let (task, killed) = AbortHandle::new_pair();
-        let _ =
-            Abortable::new(connection::serve(&self, socket, &client, activity, task), killed).await;
+        let registration = Registration::new(&self, &client);
+        let _ = connection::serve(&self, socket, &client, registration.activity()).await;
     }
 
     async fn serve_surplus(self: Rc<Self>, socket: TcpStream, from: IpAddr, client: Client) {
@@ -204,17 +199,17 @@ impl Service for RedisServer {
         SWEEP_INTERVAL
     }
 
-    fn sweep(&self, tasks: &mut Tasks) {
+    fn sweep(&self, _tasks: &mut Tasks) {
         self.sweeps.set(self.sweeps.get() + 1);
         self.rate.update(&self.metrics);
         if self.sweeps.get().is_multiple_of(SWEEPS_PER_TOKEN_CHECK) && self.node.has_old_tokens() {
             self.shared.tools.clients.find_old_tokens(&self.node, &self.options.old_tokens);
         }
-        activity::close_stalled(self, tasks);
+        activity::sweep(self);
     }
 
-    fn drain(&self, tasks: &mut Tasks) {
-        self.is_draining.set(true);
-        activity::close_stalled(self, tasks);
+    fn drain(&self, _tasks: &mut Tasks) {
+        self.is_stopping.set(true);
+        activity::sweep(self);
     }
 }

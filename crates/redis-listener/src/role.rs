@@ -43,8 +43,8 @@ impl KnownRole {
         if self.is_referred { sentinel.role_for(client, now) } else { Role::Master }
     }
 
-    /// Whether the node's role has changed since this client read it. The caller then closes the
-    /// connection, as Redis does after a failover.
+    /// Whether the node's role has changed since this client read it. The caller then
+    /// dismisses the client, as Redis does after a failover.
     pub(crate) fn is_outdated(
         &mut self,
         client: IpAddr,

@@ -9,7 +9,8 @@ use tokio::time::timeout;
 
 /// A client that sends nothing in this time gets its error unasked.
 const SILENCE_MAX: Duration = Duration::from_millis(500);
-const CONNECTION_TIME_MAX: Duration = Duration::from_secs(60);
+/// The server ends such a connection after this time.
+pub(super) const CONNECTION_TIME_MAX: Duration = Duration::from_secs(60);
 /// `redis-cli` begins with `COMMAND`.
 const COMMANDS: [&str; 5] = ["client", "command", "config", "hello", "slowlog"];
 
@@ -19,7 +20,7 @@ pub(super) async fn serve(
     serve: impl AsyncFnOnce(TcpStream),
 ) {
     if timeout(SILENCE_MAX, socket.readable()).await.is_ok() {
-        let _ = timeout(CONNECTION_TIME_MAX, Box::pin(serve(socket))).await;
+        Box::pin(serve(socket)).await;
     } else {
         let _ = connection::refuse(options, socket).await;
     }

@@ -33,7 +33,8 @@ const FULL_TIME_MAX: Duration = Duration::from_secs(1);
 /// Input that a closing connection discards, so that its client gets to read the last replies.
 const DISCARDED_BYTES_MAX: usize = 256 << 20;
 
-/// A stopping server still runs the rest of a pipeline that has arrived in pieces.
+/// A stopping server still runs the rest of a pipeline that has arrived in pieces, because some
+/// clients hang if they get only a part of its replies.
 const LAST_READS_MAX: u8 = 2;
 
 pub(super) struct SocketTransport<'a> {
@@ -43,8 +44,11 @@ pub(super) struct SocketTransport<'a> {
     backlog: Backlog<'a>,
     /// The socket has taken nothing for [`STALL_TIME`].
     is_stalled: bool,
-    /// While the server shuts down.
+    /// While the server stops.
     last_reads: u8,
+    /// The first commands of such a read have not run yet.
+    is_in_last_read: bool,
+    has_sent_since_dismissal: bool,
     server: &'a RedisServer,
     activity: &'a Activity,
 }
@@ -56,8 +60,8 @@ impl<'a> SocketTransport<'a> {
         activity: &'a Activity,
         buffers: &'a Buffers,
     ) -> SocketTransport<'a> {
-        let replies = Replies::new(server.unread.clone(), Arc::clone(&server.metrics.stats))
-            .with_stop_flag(server.is_draining.clone());
+        let stats = Arc::clone(&server.metrics.stats);
+        let replies = Replies::new(server.unread.clone(), stats, activity.dismissal().clone());
         let backlog = Backlog::new(&server.backlogs);
         SocketTransport {
             socket,
@@ -66,13 +70,20 @@ impl<'a> SocketTransport<'a> {
             backlog,
             is_stalled: false,
             last_reads: 0,
+            is_in_last_read: false,
+            has_sent_since_dismissal: false,
             server,
             activity,
         }
     }
 
-    /// Sends replies and pushes until there is more input. Returns 0 at its end, or if the server
-    /// shuts down.
+    /// Whether the client was dismissed while it was owed nothing.
+    pub(super) fn was_dismissed_idle(&self) -> bool {
+        self.activity.dismissal().has_begun() && !self.has_sent_since_dismissal
+    }
+
+    /// Sends replies and pushes until there is more input. Returns 0 at its end, or if the client
+    /// is dismissed.
     pub(super) async fn read(
         &mut self,
         input: &mut Input<'_>,
@@ -81,10 +92,11 @@ impl<'a> SocketTransport<'a> {
     ) -> io::Result<usize> {
         poll_fn(|cx| {
             let is_flushed = self.poll_pushes(cx, session)?.is_ready();
-            let is_draining = self.server.is_draining.get();
-            self.last_reads += u8::from(is_draining);
+            self.is_in_last_read =
+                self.server.is_stopping.get() && self.last_reads < LAST_READS_MAX;
+            self.last_reads += u8::from(self.is_in_last_read);
             let has_ended = session.has_ended() || self.replies.is_cut_short();
-            let mut read = if has_ended || self.last_reads > LAST_READS_MAX {
+            let mut read = if has_ended || self.is_dismissed() {
                 Poll::Ready(Ok(0))
             } else if let Some(chunk) = self.backlog.pop() {
                 input.set(chunk);
@@ -92,7 +104,7 @@ impl<'a> SocketTransport<'a> {
             } else {
                 input.poll_read(&mut self.socket, cx)
             };
-            if is_draining && read.is_pending() {
+            if self.is_in_last_read && read.is_pending() {
                 read = Poll::Ready(Ok(0));
             }
             self.buffers.note_input_capacity(input.capacity());
@@ -108,7 +120,7 @@ impl<'a> SocketTransport<'a> {
         input: &mut Input<'_>,
         until: Option<Instant>,
     ) -> bool {
-        if self.is_draining() || self.replies.is_cut_short() {
+        if self.activity.dismissal().has_begun() || self.replies.is_cut_short() {
             return false;
         }
         if let Some(chunk) = self.backlog.pop() {
@@ -158,7 +170,7 @@ impl<'a> SocketTransport<'a> {
         if other_bytes > self.server.options.memory.redis_reply_bytes_max() {
             return Err(TransportError::RepliesFull);
         }
-        while self.is_full() {
+        while self.is_full() && !self.is_dismissed() {
             if !self.is_stalled {
                 self.is_stalled = !self.sends_within(STALL_TIME).await?;
             } else if !self.backlog.is_full() {
@@ -248,6 +260,7 @@ impl<'a> SocketTransport<'a> {
         self.server.metrics.sent_bytes.add(sent as u64);
         self.buffers.note_replies(&self.replies);
         self.is_stalled = false;
+        self.has_sent_since_dismissal = self.activity.dismissal().has_begun();
         Poll::Ready(Ok(()))
     }
 }
@@ -277,7 +290,8 @@ impl Transport for SocketTransport<'_> {
         Box::pin(poll_fn(move |cx| {
             let is_flushed = self.poll_pushes(cx, session)?.is_ready();
             let is_closed = self.poll_end_of_input(cx)?.is_ready();
-            let ended = if is_closed || self.server.is_draining.get() || session.has_ended() {
+            let is_dismissed = self.activity.dismissal().has_begun();
+            let ended = if is_closed || is_dismissed || session.has_ended() {
                 Poll::Ready(Ok(None))
             } else {
                 turn.as_mut().poll(cx).map(|turn| Ok(Some(turn)))
@@ -290,11 +304,12 @@ impl Transport for SocketTransport<'_> {
         if self.backlog.has_ended() { Poll::Ready(()) } else { self.socket.poll_closed(cx) }
     }
 
-    fn is_draining(&self) -> bool {
-        self.server.is_draining.get()
+    fn is_dismissed(&self) -> bool {
+        self.activity.dismissal().has_begun() && !self.is_in_last_read
     }
 
     fn poll_proceed(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        self.is_in_last_read = false;
         pin!(consume_budget()).poll(cx)
     }
 

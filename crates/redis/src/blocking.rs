@@ -29,7 +29,7 @@ impl Drop for Counted<'_> {
     }
 }
 
-/// Appends the reply. If the client disconnects, its later commands do not run.
+/// Appends the reply. If the client disconnects or is dismissed, its later commands do not run.
 pub(crate) async fn run(
     command: Blocking,
     invocation: Invocation,
@@ -71,6 +71,9 @@ async fn wait(
     let mut counted = None;
     let presence = Rc::clone(&session.presence);
     loop {
+        if transport.is_dismissed() {
+            return Ok(None);
+        }
         if session.user.rights().is_none()
             && let Err(error) = session.user.check_login(name)
         {

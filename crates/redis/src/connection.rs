@@ -99,7 +99,7 @@ impl<'a> Connection<'a> {
             }
             self.lane.get_or_insert_with(|| lane.charge(bytes - input.len())).add(input.len());
         }
-        while !self.has_ended() && !input.is_empty() {
+        while !input.is_empty() && self.may_begin_command(transport) {
             let is_unauthenticated = self.session.user.rights().is_none();
             self.reader.is_stranger = is_unauthenticated;
             let Some(mut frame) = self.reader.next(&mut input) else { break };
@@ -108,7 +108,7 @@ impl<'a> Connection<'a> {
             {
                 transport.note_parsed(input, 0);
                 frame = Box::pin(self.wait_for_memory(std::mem::take(words), transport)).await?;
-                if self.has_ended() {
+                if !self.may_begin_command(transport) {
                     break;
                 }
             }
@@ -118,17 +118,17 @@ impl<'a> Connection<'a> {
             }
             transport.note_parsed(input, 0);
             self.pipeline.run(&mut self.session, transport).await?;
-            if let Some(command) = alone
-                && !self.session.presence.is_cut_short()
-                && !transport.replies().is_cut_short()
-            {
-                self.session.tools.preview(input);
-                self.run_and_count_errors(command, transport).await?;
+            if let Some(command) = alone {
+                let is_cut_short =
+                    self.session.presence.is_cut_short() || transport.replies().is_cut_short();
+                if is_cut_short || transport.is_dismissed() {
+                    self.session.has_ended = true;
+                } else {
+                    self.session.tools.preview(input);
+                    self.run_and_count_errors(command, transport).await?;
+                }
             }
             self.running.release();
-            if transport.is_draining() {
-                self.session.has_ended = true;
-            }
             if is_unauthenticated {
                 transport.flush().await?;
             } else {
@@ -138,6 +138,12 @@ impl<'a> Connection<'a> {
         }
         transport.note_parsed(input, self.reader.bytes());
         Ok(())
+    }
+
+    /// Ends the connection if it is dismissed.
+    fn may_begin_command(&mut self, transport: &dyn Transport) -> bool {
+        self.session.has_ended |= transport.is_dismissed();
+        !self.has_ended()
     }
 
     /// Whether it has only the start of a command.

@@ -40,7 +40,8 @@ pub trait Transport {
     fn wait_for_room(&mut self) -> LocalBoxFuture<'_, Result<(), TransportError>>;
     /// Waits until all replies are sent.
     fn flush(&mut self) -> LocalBoxFuture<'_, Result<(), TransportError>>;
-    /// Sends replies and pushes until the turn comes. `None` if the connection ends first.
+    /// Sends replies and pushes until the turn comes. `None` if the connection ends first, or is
+    /// dismissed.
     fn wait_for<'a>(
         &'a mut self,
         turn: Turn<'a>,
@@ -49,12 +50,11 @@ pub trait Transport {
     /// Ready once the client has closed its side.
     fn poll_closed(&mut self, cx: &mut Context<'_>) -> Poll<()>;
 
-    /// Whether the node is stopping, so that no further command should begin.
-    fn is_draining(&self) -> bool {
-        false
-    }
+    /// Whether no further command may begin, because of a [`crate::Dismissal`].
+    fn is_dismissed(&self) -> bool;
 
-    /// Pending if the connection has run for so long that others must go first.
+    /// Follows each run of commands. Pending if the connection has run for so long that others must
+    /// go first.
     fn poll_proceed(&mut self, _cx: &mut Context<'_>) -> Poll<()> {
         Poll::Ready(())
     }

@@ -7,7 +7,7 @@
 //! | Module | Content |
 //! |---|---|
 //! | `host` | the traits that the server implements |
-//! | `presence` | shows the node that a client has left |
+//! | `presence`, `dismissal` | shows the node that a client has left; sends a client away |
 //! | `service`, `stats` | what connections share; what they count |
 //! | `connection`, `replies` | reads commands and runs them; the unsent replies |
 //! | `command_memory`, `held_memory` | count running commands; incomplete and queued ones |
@@ -32,6 +32,7 @@ mod blocking;
 mod calls;
 mod command_memory;
 mod connection;
+mod dismissal;
 mod dispatch;
 mod error;
 mod event_setting;
@@ -61,6 +62,7 @@ mod tracking;
 
 pub use blocked::{Blocked, Interruption};
 pub use connection::Connection;
+pub use dismissal::Dismissal;
 pub use event_setting::encode_event_setting;
 pub use host::{
     DEFAULT_USER, NO_PLACE, Node, Status, Tools, Transport, TransportError, Turn, User,

@@ -1,13 +1,11 @@
 //! The encoded replies of a connection that its socket has not taken yet.
 
-use crate::Stats;
+use crate::{Dismissal, Stats};
 use bytes::{Buf, Bytes};
 use flotilla_api::redis::OUTCOME_UNKNOWN;
 use flotilla_api::redis::{Protocol, Value};
 use flotilla_types::Pool;
-use std::cell::Cell;
 use std::collections::VecDeque;
-use std::rc::Rc;
 use std::sync::Arc;
 
 /// Replies are joined into pieces of at least this size, which count towards the shared limit.
@@ -23,13 +21,15 @@ pub struct Replies {
     pool: Pool,
     error_count: u64,
     stats: Arc<Stats>,
-    is_stopping: Rc<Cell<bool>>,
-    /// A reply was dropped, so no later one may be sent.
+    dismissal: Dismissal,
+    /// A reply was withheld, so no further command may begin.
     is_cut_short: bool,
+    /// Follows the tail, but only if a result comes after it.
+    withheld: Vec<u8>,
 }
 
 impl Replies {
-    pub fn new(pool: Pool, stats: Arc<Stats>) -> Replies {
+    pub fn new(pool: Pool, stats: Arc<Stats>, dismissal: Dismissal) -> Replies {
         Replies {
             pieces: VecDeque::new(),
             piece_bytes: 0,
@@ -37,23 +37,26 @@ impl Replies {
             pool,
             error_count: 0,
             stats,
-            is_stopping: Rc::default(),
+            dismissal,
             is_cut_short: false,
+            withheld: Vec::new(),
         }
     }
 
-    /// While the flag is set, the replies end before the first failure, and the caller must close
-    /// the connection. Clients then reconnect, whereas some workers exit on an error.
-    pub fn with_stop_flag(self, is_stopping: Rc<Cell<bool>>) -> Replies {
-        Replies { is_stopping, ..self }
-    }
-
     /// Each item of an array is freed as soon as it is encoded, so a reply never exists twice.
+    ///
+    /// The replies of a dismissed client end before the first failure, because some workers exit on
+    /// an error, but reconnect after a close. The failure is sent after all if a later reply has a
+    /// result, which may be the only copy of an item.
     pub fn push(&mut self, reply: Value, protocol: Protocol) {
         match reply {
-            _ if self.is_cut_short => {}
-            Value::Error(text) if self.is_stopping.get() && is_failure(&text) => {
+            Value::Push(_) if self.is_cut_short => {}
+            Value::Error(ref text) if self.dismissal.has_begun() && is_failure(text) => {
                 self.is_cut_short = true;
+                reply.write(protocol, &mut self.withheld);
+            }
+            Value::Error(_) | Value::Status(_) if !self.withheld.is_empty() => {
+                reply.write(protocol, &mut self.withheld);
             }
             Value::Array(items) => {
                 self.begin_array(items.len());
@@ -62,6 +65,9 @@ impl Replies {
                 }
             }
             reply => {
+                if self.is_cut_short {
+                    self.tail.append(&mut self.withheld);
+                }
                 if let Value::Error(text) = &reply {
                     self.error_count += 1;
                     self.stats.count_error(text);
@@ -111,9 +117,8 @@ impl Replies {
 
     /// The next `length` replies are its items.
     pub(crate) fn begin_array(&mut self, length: usize) {
-        if !self.is_cut_short {
-            Value::write_array_start(length, &mut self.tail);
-        }
+        self.tail.append(&mut self.withheld);
+        Value::write_array_start(length, &mut self.tail);
     }
 
     pub fn is_cut_short(&self) -> bool {
@@ -170,12 +175,33 @@ fn is_failure(error: &str) -> bool {
 mod tests {
     use super::*;
 
+    fn sent_after_dismissal(values: Vec<Value>) -> String {
+        let dismissal = Dismissal::default();
+        let mut replies = Replies::new(Pool::new(1 << 20), Arc::default(), dismissal.clone());
+        dismissal.begin();
+        for value in values {
+            replies.push(value, Protocol::Resp2);
+        }
+        String::from_utf8_lossy(replies.front()).replace("\r\n", " ")
+    }
+
+    #[test]
+    fn dismissed_client_gets_a_failure_only_if_a_result_follows_it() {
+        let failure = || Value::Error("TRYAGAIN".to_owned());
+        let message = Value::Push(vec![Value::bulk("news")]);
+        let without_result = vec![Value::Integer(1), failure(), Value::OK, message, failure()];
+        assert_eq!(sent_after_dismissal(without_result), ":1 ");
+        let job = Value::Array(vec![Value::bulk("job")]);
+        let with_result = vec![failure(), Value::OK, job, Value::OK, failure()];
+        assert_eq!(sent_after_dismissal(with_result), "-TRYAGAIN +OK *1 $3 job +OK ");
+    }
+
     #[test]
     fn large_message_is_sent_without_a_copy() {
         let message = Value::Push(vec![Value::bulk("a"), Value::bulk("x".repeat(PIECE_BYTES))]);
         for protocol in [Protocol::Resp2, Protocol::Resp3] {
             let pool = Pool::new(1 << 20);
-            let mut replies = Replies::new(pool.clone(), Arc::default());
+            let mut replies = Replies::new(pool.clone(), Arc::default(), Dismissal::default());
             let mut expected = Vec::new();
             for value in [Value::OK, message.clone(), message.clone()] {
                 value.write(protocol, &mut expected);

@@ -2,6 +2,7 @@
 
 mod caching;
 mod cluster_secret;
+mod dismissal;
 mod frozen_nodes;
 mod lost_writes;
 mod members;

@@ -110,6 +110,18 @@ fn clients_leave_a_node_that_is_killed_frozen_stopped_or_drained() {
     }
 }
 
+/// Its removal would end their commands in flight.
+#[test]
+fn drained_node_dismisses_the_clients_of_sentinels() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let mut cluster = start(dir.path(), 4);
+    let old = agreed_master(&cluster, &[0, 1, 2, 3]);
+    let mut worker = Client::send(cluster.spec(old).resp, "PING\r\nBRPOP jobs 0");
+    worker.skip_to("+PONG");
+    drain(&mut cluster, old);
+    assert_eq!(worker.read_until_closed(), "");
+}
+
 #[test]
 fn stopping_node_announces_its_successor() {
     let dir = tempfile::tempdir().expect("a temporary directory");

@@ -1,4 +1,4 @@
-//! Lists and closes the connections of all nodes. Each node answers for its own.
+//! Lists and dismisses the connections of all nodes. Each node answers for its own.
 
 use super::{Buffers, Observer, lock};
 use crate::RedisServer;
@@ -12,10 +12,9 @@ use flotilla_protocol::access::TokenHash;
 use flotilla_protocol::call::{Answers, Question, Topic};
 use flotilla_protocol::request::Failure;
 use flotilla_redis::sentinel::Sentinel;
-use flotilla_redis::{Blocked, DEFAULT_USER, Interruption, Status, UnreadProbe, User};
+use flotilla_redis::{Blocked, DEFAULT_USER, Dismissal, Interruption, Status, UnreadProbe, User};
 use flotilla_runtime::handle::NodeHandle;
 use flotilla_types::{Feature, NodeId, Outcome};
-use futures_util::future::AbortHandle;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::RawFd;
@@ -59,7 +58,7 @@ struct Entry {
     id: u64,
     addresses: Addresses,
     since: Instant,
-    task: AbortHandle,
+    dismissal: Dismissal,
     /// Its [`Command::number`]. `usize::MAX` before the first one.
     last_command: AtomicUsize,
     details: Mutex<Details>,
@@ -163,14 +162,14 @@ fn incomplete(missed: &[String], count: i64, server: &RedisServer) -> Value {
 }
 
 impl Clients {
-    pub(crate) fn add(&self, id: u64, addresses: Addresses, task: AbortHandle) -> Listed<'_> {
+    pub(crate) fn add(&self, id: u64, addresses: Addresses, dismissal: Dismissal) -> Listed<'_> {
         let details = Mutex::default();
         let last_command = AtomicUsize::new(usize::MAX);
         let entry = Arc::new(Entry {
             id,
             addresses,
             since: Instant::now(),
-            task,
+            dismissal,
             last_command,
             details,
             buffers: Arc::default(),
@@ -191,26 +190,26 @@ impl Clients {
         });
     }
 
-    /// Closes all connections of this node, and returns their number.
-    pub(crate) fn close_from(&self, matches: &dyn Fn(IpAddr) -> bool) -> usize {
+    /// Dismisses the clients with matching addresses, and returns their number.
+    pub(crate) fn dismiss_from(&self, matches: &dyn Fn(IpAddr) -> bool) -> usize {
         let mut count = 0;
         for entry in lock(&self.0).values().filter(|entry| matches(entry.addresses.client.ip())) {
-            entry.task.abort();
+            entry.dismissal.begin();
             count += 1;
         }
         count
     }
 
-    pub(crate) fn close_readers(&self) {
+    pub(crate) fn dismiss_readers(&self) {
         for entry in lock(&self.0).values() {
             let details = lock(&entry.details);
             if details.is_reader || details.uses_all_nodes() {
-                entry.task.abort();
+                entry.dismissal.begin();
             }
         }
     }
 
-    pub(crate) fn close_with_outdated_roles(
+    pub(crate) fn dismiss_with_outdated_roles(
         &self,
         sentinel: &Sentinel,
         now: flotilla_types::Instant,
@@ -219,7 +218,7 @@ impl Clients {
             if let Some(known) = &mut lock(&entry.details).known_role
                 && known.is_outdated(entry.addresses.client.ip(), sentinel, now)
             {
-                entry.task.abort();
+                entry.dismissal.begin();
             }
         }
     }
@@ -243,7 +242,7 @@ impl Clients {
             // The asker ends after its reply.
             ClientAction::Kill | ClientAction::KillOne => {
                 for entry in entries.iter().filter(|entry| entry.id != query.asker) {
-                    entry.task.abort();
+                    entry.dismissal.begin();
                 }
             }
             ClientAction::Unblock { with_error } => {
@@ -269,8 +268,8 @@ fn list(entries: &[Arc<Entry>]) -> Value {
 }
 
 impl Listed<'_> {
-    pub(crate) fn close(&self) {
-        self.entry.task.abort();
+    pub(crate) fn dismiss(&self) {
+        self.entry.dismissal.begin();
     }
 
     pub(crate) fn id(&self) -> u64 {
@@ -314,7 +313,7 @@ impl Entry {
         let details = lock(&self.details);
         let is_skipped = *skips_asker && self.id == query.asker;
         !is_skipped
-            && !self.task.is_aborted()
+            && !self.dismissal.has_begun()
             && (query.owner.is_none() || query.owner == details.user)
             && (ids.is_empty() || ids.contains(&self.id))
             && client_type.is_none_or(|asked| asked == details.client_type())

@@ -69,7 +69,7 @@ impl<'a> Observer<'a> {
             let known = self.listed.details().known_role.take();
             // Its greeting came in pieces. It would not write for a minute, so it must greet again.
             if known.is_some_and(|known| known.is_replica()) {
-                self.listed.close();
+                self.listed.dismiss();
             }
         }
     }

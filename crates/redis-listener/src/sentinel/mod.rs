@@ -2,7 +2,7 @@
 
 mod connection;
 
-use crate::RedisShared;
+use crate::{RedisShared, surplus};
 use bytes::Bytes;
 use flotilla_host::async_thread::Task;
 use flotilla_listener::ListenerOptions;
@@ -77,7 +77,7 @@ impl SentinelShared {
             self.is_open
                 .send_if_modified(|is_open| std::mem::replace(is_open, can_answer) != can_answer);
             let now = node.clock().instant();
-            self.redis.tools.clients.close_with_outdated_roles(&self.sentinel, now);
+            self.redis.tools.clients.dismiss_with_outdated_roles(&self.sentinel, now);
             changed.await;
         }
     }
@@ -89,7 +89,7 @@ impl SentinelShared {
             if self.sentinel.strands_clients() {
                 tokio::time::sleep(READER_DELAY).await;
                 if self.sentinel.strands_clients() {
-                    self.redis.tools.clients.close_readers();
+                    self.redis.tools.clients.dismiss_readers();
                 }
             }
             changed.await;
@@ -112,7 +112,7 @@ impl SentinelShared {
         });
         Box::pin(async move {
             let close_clients =
-                |matches: &dyn Fn(IpAddr) -> bool| self.redis.tools.clients.close_from(matches);
+                |matches: &dyn Fn(IpAddr) -> bool| self.redis.tools.clients.dismiss_from(matches);
             tokio::join!(
                 self.sentinel.monitor(&node, &close_clients),
                 self.follow_changes(&node),
@@ -143,8 +143,11 @@ impl Service for SentinelServer {
 
     /// Any client gets its answers, because its node may be another one. It cannot subscribe.
     async fn serve_surplus(self: Rc<Self>, socket: TcpStream, from: IpAddr, client: Client) {
-        let serve = async |socket| Rc::clone(&self).serve(socket, from, client).await;
-        super::surplus::serve(&self.shared.options, socket, serve).await;
+        let serve = async |socket| {
+            let serving = Rc::clone(&self).serve(socket, from, client);
+            let _ = tokio::time::timeout(surplus::CONNECTION_TIME_MAX, serving).await;
+        };
+        surplus::serve(&self.shared.options, socket, serve).await;
     }
 
     fn sweep_interval(&self) -> Duration {

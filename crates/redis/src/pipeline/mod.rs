@@ -190,11 +190,16 @@ impl<'a> Pipeline<'a> {
                 let rest = &mut self.members[start..end];
                 // Otherwise its own replies could take the space of the remaining commands.
                 let room = if start > 0 { transport.make_room().await } else { Ok(()) };
+                // The reply of a command that has run must wait for all commands before it.
+                let is_dismissed =
+                    start > 0 && transport.is_dismissed() && !rest.iter().any(has_run);
                 if room.is_err()
+                    || is_dismissed
                     || session.presence.is_cut_short()
                     || transport.replies().is_cut_short()
                 {
                     give_up(rest, session, transport.replies());
+                    session.has_ended |= is_dismissed;
                     return room;
                 }
                 let held_bytes = held.as_ref().map_or(0, Permit::bytes);
@@ -265,9 +270,12 @@ fn append(members: &mut [Member], session: &Session<'_>, replies: &mut Replies) 
     accepted
 }
 
+fn has_run(member: &Member) -> bool {
+    !member.is_open() && member.commands().next().is_some()
+}
+
 /// Commands that have run get their replies even if the connection ends, and no others run.
 fn give_up(members: &mut [Member], session: &Session<'_>, replies: &mut Replies) {
-    let has_run = |member: &Member| !member.is_open() && member.commands().next().is_some();
     let count = members.iter().rposition(has_run).map_or(0, |last| last + 1);
     for member in members[..count].iter_mut().filter(|member| member.is_open()) {
         member.set_reply(BatchError::Postponed.reply(session.service));

@@ -25,7 +25,7 @@ const LEAVE_TIME: Duration = Duration::from_millis(200);
 /// Sentinels name another node.
 const DISCONNECT_INTERVAL: Duration = Duration::from_secs(3);
 
-/// Closes the node's Redis connections from the matching addresses, and returns their number.
+/// Dismisses the node's Redis clients with the matching addresses, and returns their number.
 type CloseClients<'a> = &'a dyn Fn(&dyn Fn(IpAddr) -> bool) -> usize;
 
 impl Sentinel {
@@ -97,10 +97,9 @@ impl Sentinel {
             }
             let dismissed = self.directory().take_dismissed(node.now());
             if !dismissed.is_empty() {
-                log_disconnects(
-                    close_clients(&|client| dismissed.contains(&bucket_of(client))),
-                    "slow",
-                );
+                let reason = if self.directory().is_active() { "slow" } else { "drained" };
+                let connections = close_clients(&|client| dismissed.contains(&bucket_of(client)));
+                log_disconnects(connections, reason);
             }
             node.sleep(OBSERVE_INTERVAL).await;
         }

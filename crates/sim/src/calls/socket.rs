@@ -4,7 +4,8 @@
 use flotilla_api::redis::{ReplyReader, Value};
 use flotilla_commands::{Caller, ClientCommand, Credentials, OperatorCommand, ServerCommand};
 use flotilla_redis::{
-    Interruption, Replies, Service, Session, Tools, Transport, TransportError, Turn, User,
+    Dismissal, Interruption, Replies, Service, Session, Tools, Transport, TransportError, Turn,
+    User,
 };
 use flotilla_types::Rights;
 use futures_util::future::LocalBoxFuture;
@@ -23,6 +24,7 @@ pub(super) struct Socket {
 pub struct SocketState {
     is_blocked: Cell<bool>,
     is_closed: Cell<bool>,
+    dismissal: Dismissal,
     waker: Cell<Option<Waker>>,
 }
 
@@ -32,10 +34,9 @@ pub(super) struct NoTools;
 
 impl Socket {
     pub(super) fn new(service: &Service, state: Rc<SocketState>) -> Socket {
-        Socket {
-            state,
-            replies: Replies::new(service.unread().clone(), Arc::clone(service.stats())),
-        }
+        let stats = Arc::clone(service.stats());
+        let replies = Replies::new(service.unread().clone(), stats, state.dismissal.clone());
+        Socket { state, replies }
     }
 
     pub(super) fn read_replies(&mut self) -> Vec<Value> {
@@ -60,6 +61,11 @@ impl SocketState {
 
     pub(super) fn is_closed(&self) -> bool {
         self.is_closed.get()
+    }
+
+    /// The node sends the client away.
+    pub fn dismiss(&self) {
+        self.dismissal.begin();
     }
 
     /// The client disconnects.
@@ -92,7 +98,8 @@ impl Transport for Socket {
         Box::pin(poll_fn(move |cx| {
             let state = &self.state;
             state.waker.set(Some(cx.waker().clone()));
-            let ended = if state.is_closed.get() {
+            state.dismissal.register(cx.waker());
+            let ended = if state.is_closed.get() || state.dismissal.has_begun() {
                 Poll::Ready(None)
             } else {
                 turn.as_mut().poll(cx).map(Some)
@@ -105,6 +112,10 @@ impl Transport for Socket {
     fn poll_closed(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         self.state.waker.set(Some(cx.waker().clone()));
         if self.state.is_closed.get() { Poll::Ready(()) } else { Poll::Pending }
+    }
+
+    fn is_dismissed(&self) -> bool {
+        self.state.dismissal.has_begun()
     }
 }
 

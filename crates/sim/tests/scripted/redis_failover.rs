@@ -321,3 +321,32 @@ fn write_whose_result_was_dropped_is_unknown() {
         assert_eq!(cluster.ask(1, "GET n"), Ok(Value::bulk("1")));
     }
 }
+
+/// The pop waits for an election, or for a job that arrives after the dismissal.
+#[test]
+fn dismissed_client_gets_its_pop_in_flight_and_begins_nothing_else() {
+    for (pop, is_in_flight) in [("BLPOP q 0", true), ("LPOP q", true), ("BLPOP q 0", false)] {
+        let mut cluster = Cluster::start(3, 5);
+        if is_in_flight {
+            cluster.ask(0, "RPUSH q job").expect("it is pushed");
+            cluster.freeze_leader(seconds(3));
+        }
+        let replies = cluster.run(0, async move |client| {
+            let mut connection = client.open();
+            connection.divides_writes = false;
+            let socket = connection.state();
+            let dismiss = async {
+                client.port.sleep(Duration::from_millis(300)).await;
+                socket.dismiss();
+            };
+            let commands = [pop, "FLUSHALL", "INCR n"].map(words);
+            join(connection.pipeline(commands.into()), dismiss).await.0
+        });
+        assert_eq!(replies.len(), usize::from(is_in_flight), "{pop}: {replies:?}");
+        assert!(replies.iter().all(|reply| format!("{reply:?}").contains("job")), "{replies:?}");
+        assert_eq!(cluster.ask(0, "RPUSH q other"), Ok(Value::Integer(1)));
+        cluster.run_for(seconds(5));
+        assert_eq!(cluster.ask(0, "LLEN q"), Ok(Value::Integer(1)));
+        assert_eq!(cluster.ask(0, "EXISTS n"), Ok(Value::Integer(0)));
+    }
+}

@@ -51,6 +51,8 @@ pub(super) struct Directory {
     first_observed: Option<Instant>,
     /// A node is not ready during some elections, which must not move its clients.
     was_ready: bool,
+    /// Neither drained nor about to be removed.
+    is_active: bool,
     is_stopping: bool,
     has_late_links: bool,
 }
@@ -109,6 +111,7 @@ impl Directory {
             first_observed: None,
             referrals: Referrals::default(),
             was_ready: false,
+            is_active: true,
             is_stopping: false,
             has_late_links: false,
         }
@@ -169,10 +172,15 @@ impl Directory {
         self.phase == Phase::CutOff && !self.own.choices.is_empty()
     }
 
-    /// The buckets whose clients should now leave this node because of its verdict, each once. By
-    /// then, all Sentinels name their new node.
+    pub(super) fn is_active(&self) -> bool {
+        self.is_active
+    }
+
+    /// The buckets whose clients should now leave this node, each once. By then, all Sentinels name
+    /// their new node. The reason is a verdict or a drain: once a drained node is removed, it can
+    /// finish no command.
     pub(super) fn take_dismissed(&mut self, now: Instant) -> Vec<Bucket> {
-        if !self.avoided.contains(&self.own.node) {
+        if self.is_active && !self.avoided.contains(&self.own.node) {
             return Vec::new();
         }
         let left = self.chosen_at.extract_if(|_, at| now >= *at + LEARN_TIME_MAX);
@@ -248,6 +256,7 @@ impl Directory {
             }
         }
         self.was_ready |= seen.is_ready;
+        self.is_active = seen.is_active;
         self.own.is_serving =
             self.was_ready && seen.is_active && !seen.is_cut_off && !self.is_stopping;
         let reaches_all = self.phase == Phase::Current && seen.unreachable.is_empty();
