@@ -57,7 +57,13 @@ pub(super) async fn serve_plain_requests(
         if received.is_empty() {
             // Reuses the memory, because nothing refers to the last requests any more.
             buffer.reserve(REQUEST_BYTES_MAX);
-            received = stream.receive(&mut buffer).await?;
+            let Some(more) = stream.receive(&mut buffer).await else {
+                if server.connections.draining.get() {
+                    stream.close().await;
+                }
+                return None;
+            };
+            received = more;
         }
         if received.starts_with(b"\r\n") {
             // Some old clients send it after a body.

@@ -327,6 +327,11 @@ impl Write for HttpStream {
                 .phase
                 .set(Phase::Linger { deadline_ms: self.connections.now_ms.get() + LINGER_MS });
         }
+        // A client may have sent further requests before it knew that the server shuts down.
+        if self.connections.draining.get() && !self.state.unread.get() {
+            let read = Pin::new(&mut self.socket).poll_read(cx, &mut ReadBuf::new(&mut [0]));
+            self.state.unread.set(read.is_ready());
+        }
         if self.state.unread.get() {
             let mut scratch = [0; 16 << 10];
             // The sweep limits the time. Yielding after some reads lets other connections run.

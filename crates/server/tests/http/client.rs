@@ -147,6 +147,11 @@ impl Client {
         matches!(self.0.read(&mut [0; 1]).await, Ok(0) | Err(_))
     }
 
+    /// Whether the server ends the connection without a reset, and still accepts bytes.
+    pub(crate) async fn is_closed_in_order(&mut self) -> bool {
+        matches!(self.0.read(&mut [0; 1]).await, Ok(0)) && self.0.write_all(b"\r\n").await.is_ok()
+    }
+
     /// Returns whether the last chunk arrived.
     async fn read_chunks(&mut self, body: &mut Vec<u8>) -> bool {
         while let Some(line) = self.read_until(b"\r\n").await {

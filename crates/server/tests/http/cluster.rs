@@ -123,3 +123,24 @@ fn shutdown_waits_for_requests_in_flight() {
         server.task.await.unwrap();
     });
 }
+
+/// A reset would discard the part of the response that is still on its way.
+#[test]
+fn shutdown_does_not_reset_a_connection_with_an_unread_request() {
+    for target in ["/v1/kv/a", "/v1/kv/a?timeout=1m"] {
+        with_server(ListenerOptions::default(), |server| async move {
+            let request = format!("DELETE {target} HTTP/1.1\r\nHost: localhost\r\n\r\n");
+            let (mut idle, mut busy) = (server.connect().await, server.connect().await);
+            idle.request("GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n").await;
+            server.node.paused.set(true);
+            busy.send(request.as_bytes()).await;
+            server.node.has_seen(1).await;
+            busy.send(request.as_bytes()).await;
+            server.shutdown.notify_one();
+            assert!(idle.is_closed().await);
+            server.node.resume();
+            assert!(busy.response(true).await.is_some());
+            assert!(busy.is_closed_in_order().await, "{target}");
+        });
+    }
+}
