@@ -191,7 +191,7 @@ pub struct Options {
     /// Up to this many cases of a section share the clients, to save time (`large-commands`).
     #[arg(long, default_value_t = 6, value_parser = clap::value_parser!(u16).range(1..))]
     pub mix: u16,
-    /// Jobs that BullMQ removes (`backlogs`).
+    /// Jobs that BullMQ removes (`backlogs`), or that wait in each queue (`moved-workers`).
     #[arg(long, default_value_t = 25_000)]
     pub jobs: u64,
     /// Results that Celery waits for (`backlogs`).

@@ -12,7 +12,9 @@ use crate::scenario::compare_types::{instructions, lasting, sizes};
 use crate::scenario::failover::{
     cache, clock_jump, expiry_events, job_queues, locks, sentinel, soak, survivors,
 };
-use crate::scenario::health::{catch_up, distance, healthy_nodes, one_way, round_trips, sick_node};
+use crate::scenario::health::{
+    catch_up, distance, healthy_nodes, moved_workers, one_way, round_trips, sick_node,
+};
 use crate::scenario::limits::{backlogs, commands, linear};
 use crate::scenario::{
     apps, bulk, cold, compare_etcd, compare_redis, compare_types, dashboard, idle, large_set,
@@ -380,6 +382,13 @@ pub const RUNS: &[Run] = &[
         about: "one node with a slow disk, processor or link, against that node killed (root, cc)",
         options: "--pause 30s --duration 24s --settle-time-max 0s --clusters 5",
         kind: Custom(|context, report| Box::pin(sick_node::run(context, report))),
+    },
+    Run {
+        name: "moved-workers",
+        about: "no lost job when the workers' node is slow, drained or not preferred (root, cc, \
+                apps/install)",
+        options: "--nodes 4 --jobs 60 --think-time 200ms --settle-time-max 6m",
+        kind: Custom(|context, report| Box::pin(moved_workers::run(context, report))),
     },
     Run {
         name: "healthy-nodes",

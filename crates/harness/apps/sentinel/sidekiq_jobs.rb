@@ -16,22 +16,36 @@ ca_file = ENV.fetch('REDIS_CA', nil)
 Sidekiq.logger = Sidekiq::Logger.new($stderr, level: :warn)
 Sidekiq.redis = {
   url: "#{ca_file ? 'rediss' : 'redis'}://mymaster", sentinels:, ssl_params: { ca_file: },
-  password: ENV.fetch('REDIS_PASSWORD', nil), network_timeout: 2, size: 5
+  password: ENV.fetch('REDIS_PASSWORD', nil), size: 5,
+  network_timeout: Integer(ENV.fetch('TIMEOUT_SECONDS', '2'))
 }
 
-# Prints its number.
+# Waits while the harness holds the workers back, and prints its number.
 class Job
   include Sidekiq::Worker
 
   # @param number [Integer]
   def perform(number)
+    sleep 0.02 while File.exist?("#{ENV.fetch('RUN_DIRECTORY')}/hold")
     $stdout.write("completed #{number}\n")
   end
 end
 
+# Prints `gave up` when the client stops waiting for a pop.
+module AbandonedPops
+  # @param commands [Array<Array>]
+  def process(commands)
+    super
+  rescue Redis::TimeoutError
+    $stdout.write("gave up\n") if commands.dig(0, 0) == :brpop
+    raise
+  end
+end
+Redis::Client.prepend(AbandonedPops)
+
 return if Sidekiq.server?
 
-worker = spawn(*%w[sidekiq -c 1 -r], File.expand_path(__FILE__))
+worker = spawn('sidekiq', '-c', ENV.fetch('WORKERS', '1'), '-r', File.expand_path(__FILE__))
 (0..).each do |number|
   break if $stdin.wait_readable(Integer(ARGV[0]) / 1000.0)
 

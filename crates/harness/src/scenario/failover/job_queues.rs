@@ -27,22 +27,22 @@ use tokio::time::sleep;
 /// A queue that may lose jobs has finished when it completes none for this long.
 const QUIET_TIME: Duration = Duration::from_secs(15);
 /// Workers complete no job while this file exists in the directory of the run.
-pub(super) const HOLD_FILE: &str = "hold";
+pub(crate) const HOLD_FILE: &str = "hold";
 /// More than the workers of a queue fetch in advance.
 const BACKLOG_JOBS: usize = 20;
 /// A kill follows the release of the workers by up to this time, so it interrupts their commands.
 const KILL_DELAY_MS_MAX: u64 = 80;
 
-pub(super) struct Kind {
-    pub(super) name: &'static str,
-    pub(super) file: &'static str,
+pub(crate) struct Kind {
+    pub(crate) name: &'static str,
+    pub(crate) file: &'static str,
     /// Faults hit the leader of this key.
-    pub(super) key: &'static str,
+    pub(crate) key: &'static str,
     /// A job from `BRPOP` is lost if the worker's connection breaks before the reply.
-    pub(super) may_lose: bool,
+    pub(crate) may_lose: bool,
 }
 
-pub(super) const BULLMQ: Kind =
+pub(crate) const BULLMQ: Kind =
     Kind { name: "bullmq", file: "queues/bullmq_queue.js", key: "bull:jobs:wait", may_lose: false };
 const KINDS: &[Kind] = &[
     BULLMQ,
@@ -51,12 +51,12 @@ const KINDS: &[Kind] = &[
 ];
 
 /// For a worker whose own node does not fail.
-pub(super) const PLAIN_CELERY: Kind =
+pub(crate) const PLAIN_CELERY: Kind =
     Kind { name: "celery", file: "queues/plain_celery.py", key: "celery", may_lose: false };
 
-pub(super) struct Queue {
-    pub(super) kind: &'static Kind,
-    pub(super) app: App,
+pub(crate) struct Queue {
+    pub(crate) kind: &'static Kind,
+    pub(crate) app: App,
 }
 
 pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()> {
@@ -175,7 +175,7 @@ async fn recover(queues: &mut [Queue], options: &Options) -> anyhow::Result<()> 
 
 impl Queue {
     /// The producer waits for `pause` after each job.
-    pub(super) fn start(
+    pub(crate) fn start(
         kind: &'static Kind,
         context: &RunContext,
         server: SocketAddr,
@@ -185,11 +185,11 @@ impl Queue {
         Ok(Queue { kind, app: App::start(context, &line, &[server])? })
     }
 
-    pub(super) fn counts(&self) -> anyhow::Result<JobCounts> {
+    pub(crate) fn counts(&self) -> anyhow::Result<JobCounts> {
         Ok(Jobs::parse(&self.app.output()?)?.counts())
     }
 
-    pub(super) async fn drain(&mut self, options: &Options) -> anyhow::Result<()> {
+    pub(crate) async fn drain(&mut self, options: &Options) -> anyhow::Result<()> {
         let has_stopped = |queue: &Queue| Ok(queue.app.output()?.contains("stopped"));
         self.wait_for("the end of the producer", options, has_stopped).await?;
         let mut completed = 0;
@@ -205,7 +205,7 @@ impl Queue {
         .await
     }
 
-    pub(super) async fn wait_for(
+    pub(crate) async fn wait_for(
         &mut self,
         goal: &str,
         options: &Options,

@@ -21,7 +21,7 @@ use std::time::Instant;
 /// More jobs than a program has in flight.
 const PROGRESS_JOBS: usize = 3;
 
-pub(super) const KINDS: &[Kind] = &[
+pub(crate) const KINDS: &[Kind] = &[
     Kind { name: "gitea", file: "sentinel/gitea_issues.py", key: "webhook_sender", may_lose: true },
     Kind {
         name: "sidekiq",

@@ -3,6 +3,9 @@
 use Fault::*;
 use std::time::Duration;
 
+/// A flapping node is cut off once in this time.
+pub(super) const FLAP_TIME: Duration = Duration::from_secs(8);
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fault {
     Kill,
@@ -33,11 +36,32 @@ impl Fault {
         }
     }
 
+    /// How often it kills, freezes or cuts off its node. Only that may cost a worker its job.
+    pub(super) fn interruptions(self, pause: Duration) -> usize {
+        match self {
+            Kill | Freeze | CutOff | Lose => 1,
+            Flapping => self.duration(pause).as_secs().div_ceil(FLAP_TIME.as_secs()) as usize,
+            SlowSyncs | OneWay | Distance | PacketLoss | Replace => 0,
+        }
+    }
+
     pub(super) fn is_sickness(self) -> bool {
         matches!(self, SlowSyncs | Flapping | Distance | PacketLoss)
     }
 
     pub(super) fn loses_packets(self) -> bool {
         matches!(self, Flapping | PacketLoss)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn slow_or_leaving_node_excuses_no_lost_job() {
+        let interrupts = |fault: &Fault| fault.interruptions(Duration::from_secs(1)) > 0;
+        let excusing = Vec::from_iter(Fault::ALL.into_iter().filter(interrupts));
+        assert_eq!(excusing, [Kill, Freeze, Flapping, CutOff, Lose]);
     }
 }

@@ -15,6 +15,7 @@ mod trends;
 use super::job_queues::{HOLD_FILE, Queue};
 use super::sentinel::KINDS;
 use crate::check::ledger::{Ledger, session_key};
+use crate::check::lost_jobs;
 use crate::options::{Options, RunContext};
 use crate::progress::log;
 use crate::redis_client::RedisClient;
@@ -35,7 +36,9 @@ use impatient::Impatient;
 use outages::{FailedCommand, RECOVERY_MS};
 use pipelines::Pipelines;
 use site::Site;
+use std::collections::BTreeMap;
 use std::fs;
+use std::ops::Range;
 use std::time::Instant;
 use tenant::Tenant;
 use trends::Trends;
@@ -50,6 +53,8 @@ const IMPATIENT_CLIENTS: usize = 5;
 struct Soak<'a> {
     context: &'a RunContext,
     queues: Vec<Queue>,
+    /// For each queue, its output during each kill, freeze or cut of its node.
+    failures: BTreeMap<&'static str, Vec<Range<usize>>>,
     transfers: Transfers,
     backup: Follower,
     loader: Follower,
@@ -113,7 +118,18 @@ impl<'a> Soak<'a> {
         let credentials = Some(site.credentials.clone());
         let transfers =
             Transfers::start(Ledger::default(), cluster.redis_addresses(), credentials, options);
-        Ok(Soak { context, queues, transfers, backup, loader, archive, standby, site, faults: 0 })
+        Ok(Soak {
+            context,
+            queues,
+            failures: BTreeMap::new(),
+            transfers,
+            backup,
+            loader,
+            archive,
+            standby,
+            site,
+            faults: 0,
+        })
     }
 
     /// Even a short run has each kind of fault.
@@ -135,7 +151,11 @@ impl<'a> Soak<'a> {
                 clients.addresses.replace(addresses.clone());
                 self.transfers.set_addresses(addresses);
             };
-            self.site.inject(Fault::ALL[self.faults % Fault::ALL.len()], set_addresses).await?;
+            let fault = Fault::ALL[self.faults % Fault::ALL.len()];
+            let starts = self.output_lengths()?;
+            if self.site.inject(fault, set_addresses).await? {
+                self.note_failures(fault.interruptions(options.pause), &starts)?;
+            }
             self.transfers.wait_for_progress(options.settle_time_max).await?;
             self.faults += 1;
             wait_for_jobs(&mut self.queues, options).await?;
@@ -156,6 +176,19 @@ impl<'a> Soak<'a> {
             Fault::ALL,
             self.site.faults_of_named_node
         ))
+    }
+
+    fn output_lengths(&self) -> anyhow::Result<Vec<usize>> {
+        self.queues.iter().map(|queue| Ok(queue.app.output()?.len())).collect()
+    }
+
+    /// The node of the queues has failed so often since their outputs had these lengths.
+    fn note_failures(&mut self, count: usize, starts: &[usize]) -> anyhow::Result<()> {
+        for ((queue, start), end) in self.queues.iter().zip(starts).zip(self.output_lengths()?) {
+            let failures = self.failures.entry(queue.kind.name).or_default();
+            failures.extend(std::iter::repeat_n(*start..end, count));
+        }
+        Ok(())
     }
 
     /// Shows early that a long run will fail.
@@ -179,9 +212,14 @@ impl<'a> Soak<'a> {
             }
             let name = queue.kind.name;
             let counts = queue.counts()?;
-            // A worker that uses `BRPOP` can lose the job on its way if its own node fails.
-            let lost_max = if queue.kind.may_lose { self.site.faults_of_named_node } else { 0 };
-            report.require(counts.lost <= lost_max, format!("{name} lost {} jobs", counts.lost));
+            if queue.kind.may_lose {
+                let failures = self.failures.remove(name).unwrap_or_default();
+                let jobs = lost_jobs::unexcused(&queue.app.output()?, &failures)?;
+                let fault = format!("{name} lost the jobs {jobs:?} while its node served it");
+                report.require(jobs.is_empty(), fault);
+            } else {
+                report.require(counts.lost == 0, format!("{name} lost {} jobs", counts.lost));
+            }
             report.figure(name, counts);
         }
         Ok(())

@@ -1,7 +1,7 @@
 //! The primary of the long run, and its faults. Each node has a *machine*: a network namespace and
 //! a memory cgroup. One more machine is vacant, for the next node that joins.
 
-use super::faults::Fault;
+use super::faults::{FLAP_TIME, Fault};
 use super::outages::{Outages, VERDICT_MS_MAX};
 use crate::cgroup::{Cgroup, OwnCgroup};
 use crate::networks::router::{Router, Shape};
@@ -29,7 +29,6 @@ use tokio::time::sleep;
 
 const SENTINEL_PORT: u16 = 26379;
 const BETWEEN_ZONES: Shape = Shape::round_trip_ms(1);
-const FLAP_TIME: Duration = Duration::from_secs(8);
 
 /// The fields are in the order in which they must be dropped.
 pub(super) struct Site<'a> {
@@ -118,12 +117,12 @@ impl<'a> Site<'a> {
         ])
     }
 
-    /// Returns when the cluster has recovered.
+    /// Returns when the cluster has recovered, and whether the applications were at the victim.
     pub(super) async fn inject(
         &mut self,
         fault: Fault,
         set_addresses: impl Fn(Vec<SocketAddr>),
-    ) -> anyhow::Result<()> {
+    ) -> anyhow::Result<bool> {
         let node = self.choose_victim(fault).await?;
         let address = self.cluster.redis_addresses()[node];
         let machine = self.machine_of(node);
@@ -133,9 +132,8 @@ impl<'a> Site<'a> {
             self.add_node(None).await?;
             set_addresses(self.cluster.redis_addresses());
         }
-        if self.named_host().await? == address.ip().to_string() {
-            self.faults_of_named_node += 1;
-        }
+        let was_named = self.named_host().await? == address.ip().to_string();
+        self.faults_of_named_node += usize::from(was_named);
         if fault != Fault::OneWay {
             self.outages.begin(address, now_ms());
         }
@@ -151,7 +149,7 @@ impl<'a> Site<'a> {
             let is_sick = fault.is_sickness() || self.nodes_with_verdicts().await?.contains(&node);
             self.outages.end(address, now_ms().max(if is_sick { verdict_by_ms } else { 0 }));
         }
-        Ok(())
+        Ok(was_named)
     }
 
     async fn choose_victim(&mut self, fault: Fault) -> anyhow::Result<usize> {
@@ -200,7 +198,7 @@ impl<'a> Site<'a> {
             }
             Fault::CutOff => self.cut_off(machine, time).await?,
             Fault::Flapping => {
-                for _ in 0..time.as_secs().div_ceil(FLAP_TIME.as_secs()) {
+                for _ in 0..fault.interruptions(self.context.options.pause) {
                     sleep(FLAP_TIME * 5 / 8).await;
                     self.cut_off(machine, FLAP_TIME * 3 / 8).await?;
                 }
