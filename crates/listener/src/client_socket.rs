@@ -10,8 +10,8 @@ use flotilla_gateway::Admission;
 use flotilla_network::tls::Socket;
 use flotilla_node::MemoryBudget;
 use futures_util::FutureExt;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use std::io::{self, IoSlice};
-use std::os::fd::AsRawFd;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -101,12 +101,10 @@ impl ClientSocket {
 
 /// After `WouldBlock`, the kernel reports when the socket is writable again. The next write finds
 /// all other errors.
-#[expect(unsafe_code, reason = "tokio only knows whether the last write has blocked")]
 fn check_writable(tcp: &TcpStream) -> io::Result<()> {
-    let mut query = libc::pollfd { fd: tcp.as_raw_fd(), events: libc::POLLOUT, revents: 0 };
-    // SAFETY: the pointer is valid for one `pollfd` during the call.
-    let ready_count = unsafe { libc::poll(&raw mut query, 1, 0) };
-    if ready_count == 0 { Err(io::ErrorKind::WouldBlock.into()) } else { Ok(()) }
+    // Tokio only knows whether the last write has blocked.
+    let ready_count = poll(&mut [PollFd::new(tcp, PollFlags::OUT)], Some(&Timespec::default()));
+    if ready_count == Ok(0) { Err(io::ErrorKind::WouldBlock.into()) } else { Ok(()) }
 }
 
 impl AsyncRead for ClientSocket {

@@ -3,6 +3,7 @@
 mod caching;
 mod cluster_secret;
 mod disk_quota;
+mod dismissal;
 mod frozen_nodes;
 mod lost_writes;
 mod members;
