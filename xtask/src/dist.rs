@@ -120,7 +120,11 @@ fn licenses(root: &Path, target: &str) -> Result<String> {
             continue;
         }
         text += &format!("\n==== {name} {version}: {license} ====\n");
-        for entry in fs::read_dir(Path::new(manifest).with_file_name(""))?.flatten() {
+        let top: Vec<_> = fs::read_dir(Path::new(manifest).with_file_name(""))?.flatten().collect();
+        // A bundled C library has its license in its own directory.
+        let below = top.iter().flat_map(|entry| fs::read_dir(entry.path())).flatten().flatten();
+        let below: Vec<_> = below.collect();
+        for entry in top.iter().chain(&below) {
             let file = entry.file_name().to_string_lossy().to_uppercase();
             if entry.path().is_file()
                 && ["LICEN", "COPYING", "NOTICE"].iter().any(|start| file.starts_with(start))

@@ -23,6 +23,7 @@ struct Flotilla {
 }
 
 fn main() -> ExitCode {
+    flotilla_allocator::set_defaults();
     panics::exit_on_panic();
     #[cfg(target_feature = "crt-static")]
     static_binary::use_own_name_lookup();
