@@ -2,6 +2,12 @@
 //!
 //! Every allocation calls functions that are compiled with the `#[global_allocator]`. So it is in
 //! this optimized crate, and not in the command line.
+//!
+//! mimalloc is fast because each thread has its own pages for each size of block. Above 10 KiB,
+//! such a page has 512 KiB, and stays resident until its last block is freed. With values of many
+//! sizes, that wastes up to 6 MiB for each thread: on a small node, more than the node itself uses.
+//! So with a small budget, these blocks come from the C library, where all threads and sizes share
+//! one heap.
 #![expect(unsafe_code, reason = "allocators and the kernel have no safe interface for this")]
 #![expect(clippy::disallowed_methods, reason = "a timer thread returns freed pages")]
 
@@ -11,18 +17,100 @@ mod tests;
 use flotilla_types::ByteSize;
 use libc::{c_long, c_ulong};
 use mimalloc::{MiMalloc, sys};
+use std::alloc::{GlobalAlloc, Layout, System};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
-use std::{io, thread};
+use std::{io, ptr, thread};
 
 /// From this budget on, the reserve covers the allocator's defaults.
 const LARGE_BUDGET_BYTES: u64 = 1 << 30;
+/// mimalloc keeps blocks up to this size in pages of 64 KiB.
+const SMALL_BLOCK_BYTES_MAX: usize = 10 << 10;
 const PURGE_DELAY_MS: c_long = 10;
 const PURGE_KIB_MIN: c_long = 64;
 const NEVER: c_long = -1;
 const RETURN_INTERVAL: Duration = Duration::from_secs(1);
 
+/// Whether new large blocks come from the C library. It is never cleared.
+static USES_SYSTEM: AtomicBool = AtomicBool::new(false);
+
 #[global_allocator]
-static ALLOCATOR: MiMalloc = MiMalloc;
+static ALLOCATOR: Allocator = Allocator;
+
+struct Allocator;
+
+#[inline(always)]
+fn belongs_in_system(bytes: usize) -> bool {
+    bytes > SMALL_BLOCK_BYTES_MAX && USES_SYSTEM.load(Relaxed)
+}
+
+/// A large block can be older than the call of [`adapt_to`].
+#[inline(always)]
+fn is_in_system(block: *mut u8, bytes: usize) -> bool {
+    // SAFETY: it accepts any address, and does not read the block.
+    belongs_in_system(bytes) && !unsafe { sys::mi_any_heap_contains(block.cast()) }
+}
+
+// SAFETY: each block returns to the allocator that it came from.
+unsafe impl GlobalAlloc for Allocator {
+    #[inline]
+    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        let uses_system = belongs_in_system(layout.size());
+        // SAFETY: the caller gives the guarantees that both need.
+        unsafe { if uses_system { System.alloc(layout) } else { MiMalloc.alloc(layout) } }
+    }
+
+    #[inline]
+    unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        let uses_system = belongs_in_system(layout.size());
+        // SAFETY: as above.
+        unsafe {
+            if uses_system { System.alloc_zeroed(layout) } else { MiMalloc.alloc_zeroed(layout) }
+        }
+    }
+
+    #[inline]
+    unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
+        let uses_system = is_in_system(block, layout.size());
+        // SAFETY: as above.
+        unsafe {
+            if uses_system {
+                System.dealloc(block, layout)
+            } else {
+                MiMalloc.dealloc(block, layout)
+            }
+        }
+    }
+
+    #[inline]
+    unsafe fn realloc(&self, block: *mut u8, layout: Layout, bytes: usize) -> *mut u8 {
+        // SAFETY: as above.
+        unsafe {
+            match (is_in_system(block, layout.size()), belongs_in_system(bytes)) {
+                (false, false) => MiMalloc.realloc(block, layout, bytes),
+                (true, true) => System.realloc(block, layout, bytes),
+                _ => move_block(block, layout, bytes),
+            }
+        }
+    }
+}
+
+/// Resizes a block by moving it to the other allocator.
+///
+/// # Safety
+/// As for [`GlobalAlloc::realloc`].
+#[cold]
+unsafe fn move_block(block: *mut u8, layout: Layout, bytes: usize) -> *mut u8 {
+    // SAFETY: the caller guarantees a valid block and size. Both blocks have the copied bytes.
+    unsafe {
+        let moved = ALLOCATOR.alloc(Layout::from_size_align_unchecked(bytes, layout.align()));
+        if !moved.is_null() {
+            ptr::copy_nonoverlapping(block, moved, layout.size().min(bytes));
+            ALLOCATOR.dealloc(block, layout);
+        }
+        moved
+    }
+}
 
 /// Lets mimalloc return all pages that have been free for a second. Call this before any thread
 /// starts.
@@ -56,12 +144,27 @@ pub fn adapt_to(budget: ByteSize) {
         sys::mi_option_set_default(sys::mi_option_page_full_retain, 0);
         libc::prctl(libc::PR_SET_THP_DISABLE, c_ulong::from(true), unused, unused, unused);
     }
+    #[cfg(target_env = "gnu")]
+    use_system_for_large_blocks();
+}
+
+#[cfg(target_env = "gnu")]
+fn use_system_for_large_blocks() {
+    /// A larger block gets its own mapping, so that it leaves no hole in the heap.
+    const HEAP_BLOCK_BYTES_MAX: libc::c_int = 2 << 20;
+    // SAFETY: these calls take only numbers.
+    unsafe {
+        libc::mallopt(libc::M_ARENA_MAX, 1);
+        libc::mallopt(libc::M_MMAP_THRESHOLD, HEAP_BLOCK_BYTES_MAX);
+        libc::mallopt(libc::M_TRIM_THRESHOLD, 2 * HEAP_BLOCK_BYTES_MAX);
+    }
+    USES_SYSTEM.store(true, Relaxed);
 }
 
 /// Starts a thread that returns freed pages to the kernel. Call [`adapt_to`] first.
 ///
-/// mimalloc does that only while other pages are freed. So after a burst, an idle node would
-/// keep them.
+/// mimalloc does that only while other pages are freed, and the C library only at the end of its
+/// heap. So after a burst, an idle node would keep them.
 pub fn keep_returning_pages() -> io::Result<()> {
     let run = || {
         loop {
@@ -73,6 +176,10 @@ pub fn keep_returning_pages() -> io::Result<()> {
 }
 
 fn return_pages() {
-    // SAFETY: any thread may call it at any time.
-    unsafe { sys::mi_arenas_purge() };
+    // SAFETY: any thread may call both at any time.
+    unsafe {
+        sys::mi_arenas_purge();
+        #[cfg(target_env = "gnu")]
+        libc::malloc_trim(0);
+    }
 }
