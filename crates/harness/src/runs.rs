@@ -13,7 +13,7 @@ use crate::scenario::failover::{
     cache, clock_jump, expiry_events, job_queues, locks, sentinel, soak, survivors,
 };
 use crate::scenario::health::{catch_up, distance, healthy_nodes, one_way, round_trips, sick_node};
-use crate::scenario::limits::{backlogs, commands, linear};
+use crate::scenario::limits::{backlogs, commands, linear, returning_node};
 use crate::scenario::{
     apps, bulk, cold, compare_etcd, compare_redis, compare_types, dashboard, idle, large_set,
     many_keys, mass_expiry, pairs, pressure, redis_pressure, scan, size, starts, watchers,
@@ -326,6 +326,13 @@ pub const RUNS: &[Run] = &[
         about: "CPU time of six jobs at one size, and at ten times that size (root)",
         options: "--memory-mib 1024 --keys 2000 --clients 60 --disk-delay 2ms --settle-time-max 5m",
         kind: Custom(|context, report| Box::pin(linear::run(context, report))),
+    },
+    Run {
+        name: "returning-node",
+        about: "memory in the smallest container under large writes, while a node returns (root)",
+        options: "--rounds 10 --memory-mib 160 --clients 4 --keys 2000 --value-bytes 300000 \
+                  --pause 25s --duration 15s --settle-time-max 5m",
+        kind: Custom(|context, report| Box::pin(returning_node::run(context, report))),
     },
     Run {
         name: "apps",

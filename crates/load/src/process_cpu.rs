@@ -82,6 +82,11 @@ pub fn resident_bytes(process: u32) -> Option<u64> {
     size_of(&fs::read_to_string(format!("/proc/{process}/status")).ok()?, "VmRSS:")
 }
 
+/// The part of it that is not backed by files.
+pub fn anonymous_bytes(process: u32) -> Option<u64> {
+    size_of(&fs::read_to_string(format!("/proc/{process}/status")).ok()?, "RssAnon:")
+}
+
 /// Sockets in the format of the links in `/proc/*/fd`.
 fn listening_inodes(ports: &BTreeSet<u16>) -> BTreeSet<String> {
     const LISTEN: &str = "0A";

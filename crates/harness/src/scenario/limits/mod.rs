@@ -5,6 +5,7 @@ pub mod backlogs;
 pub mod commands;
 pub mod linear;
 mod nodes;
+pub mod returning_node;
 pub(super) mod template;
 
 use crate::options::Options;
