@@ -8,8 +8,10 @@
 //! - [`layout`]: keys and checksums of rows.
 //! - [`recent`]: recent rows in a `memtable`, in front of one of the other stores.
 //! - [`engine`]: the store on disk, based on an LSM tree, with a `row_cache`.
+//! - `copy_space`: the space that a copy of a replica needs, and the space that it gets.
 //! - [`simulated`]: a store in memory with simulated crashes and faults.
 
+mod copy_space;
 pub mod engine;
 pub mod layout;
 mod memtable;
@@ -22,6 +24,7 @@ use bytes::Bytes;
 use memtable::Row;
 use std::ops::ControlFlow;
 
+pub use copy_space::{CopySpace, ViewBytes};
 pub use engine::{ClosedStore, Compression, EngineOptions, EngineStore, Load};
 pub use memtable::RowBuilder;
 pub use recent::RecentStore;
@@ -209,6 +212,11 @@ pub trait StateStore: Clone + Send + Sync + 'static {
         true
     }
 
+    /// The space for the copy of a replica that begins now.
+    fn copy_space(&self) -> CopySpace {
+        CopySpace::UNLIMITED
+    }
+
     /// Does a part of the work that keeps reads fast and frees space. Returns whether there may be
     /// more of it. Also deletes the files that only closed views used.
     fn compact(&self) -> Result<bool, StoreError> {
@@ -261,6 +269,11 @@ pub trait StoreView: Send + Sync + 'static {
     /// From now on, only rows with this prefix are read. Views that live long then keep less memory
     /// and fewer files.
     fn keep_only(&mut self, _prefix: &[u8]) {}
+
+    /// `None` if the store does not compress rows. Reads nothing.
+    fn bytes(&self) -> Option<ViewBytes> {
+        None
+    }
 
     /// From now on, scans do not fail at a damaged block. They leave out its rows, and those that
     /// it may replace.

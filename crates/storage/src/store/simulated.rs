@@ -5,7 +5,7 @@
 //! the crash.
 
 use super::layout::TABLE_STATE;
-use super::{RowVisitor, RowWrite, StateStore, StoreError, StoreView, WriteBatch};
+use super::{CopySpace, RowVisitor, RowWrite, StateStore, StoreError, StoreView, WriteBatch};
 use bytes::Bytes;
 use flotilla_types::Rng;
 use std::collections::BTreeMap;
@@ -39,6 +39,7 @@ struct Inner {
     failed: Option<&'static str>,
     write_fault: Option<InjectedFault>,
     bytes: u64,
+    capacity_bytes: Option<u64>,
 }
 
 #[derive(Clone, Debug)]
@@ -117,8 +118,13 @@ impl SimulatedStore {
             apply(&mut rows, &batch.writes());
         }
         let bytes = rows.iter().map(|(key, value)| (key.len() + value.len()) as u64).sum();
-        let survivor =
-            Inner { rows: Arc::new(rows.clone()), durable: rows, bytes, ..Inner::default() };
+        let survivor = Inner {
+            rows: Arc::new(rows.clone()),
+            durable: rows,
+            bytes,
+            capacity_bytes: inner.capacity_bytes,
+            ..Inner::default()
+        };
         SimulatedStore(Arc::new(Mutex::new(survivor)))
     }
 
@@ -130,6 +136,11 @@ impl SimulatedStore {
     /// Number of batches since the last persist.
     pub fn unpersisted(&self) -> usize {
         self.inner().pending.len()
+    }
+
+    /// The size of the disk, beyond which the store has no room for snapshots and checkpoints.
+    pub fn set_capacity(&self, bytes: Option<u64>) {
+        self.inner().capacity_bytes = bytes;
     }
 
     /// From now on, all writes and persists fail, or none.
@@ -228,8 +239,17 @@ impl StateStore for SimulatedStore {
         self.persist()
     }
 
-    fn has_room(&self, _bytes: usize) -> bool {
-        self.inner().write_fault != Some(InjectedFault::DiskFull)
+    fn has_room(&self, bytes: usize) -> bool {
+        let fits = bytes as u64 <= self.copy_space().usable;
+        fits && self.inner().write_fault != Some(InjectedFault::DiskFull)
+    }
+
+    fn copy_space(&self) -> CopySpace {
+        let inner = self.inner();
+        let Some(capacity) = inner.capacity_bytes else { return CopySpace::UNLIMITED };
+        let free = capacity.saturating_sub(inner.bytes);
+        let floor = capacity / 32;
+        CopySpace { free, usable: free, reserve: 0, floor, kept_for_puts: capacity / 8 }
     }
 
     fn view(&self) -> Result<SimulatedView, StoreError> {

@@ -19,8 +19,8 @@ pub use view::RecentView;
 
 use super::memtable::{Memtable, Row, SortedRows};
 use super::{
-    CheckpointAdvice, CompactionPacer, Load, MergeStatus, Persist, StateStore, StoreError,
-    StoreMemory, WriteBatch, layout,
+    CheckpointAdvice, CompactionPacer, CopySpace, Load, MergeStatus, Persist, StateStore,
+    StoreError, StoreMemory, WriteBatch, layout,
 };
 use crate::disk::LostFile;
 use bytes::Bytes;
@@ -290,6 +290,10 @@ impl<S: StateStore> StateStore for RecentStore<S> {
     fn has_room(&self, bytes: usize) -> bool {
         let layers = self.read();
         self.engine.has_room(layers.recent.sorted.bytes + layers.written.sorted.bytes + bytes)
+    }
+
+    fn copy_space(&self) -> CopySpace {
+        self.engine.copy_space()
     }
 
     fn compact(&self) -> Result<bool, StoreError> {

@@ -1,7 +1,7 @@
 //! Reads the rows in memory together with those of the engine.
 
 use crate::store::memtable::{Row, SortedRows};
-use crate::store::{RowVisitor, StoreError, StoreView};
+use crate::store::{RowVisitor, StoreError, StoreView, ViewBytes};
 use bytes::Bytes;
 use std::cmp::Ordering;
 use std::ops::ControlFlow;
@@ -25,6 +25,11 @@ impl<V: StoreView> StoreView for RecentView<V> {
             layer.keep_only(prefix);
         }
         self.engine.keep_only(prefix);
+    }
+
+    fn bytes(&self) -> Option<ViewBytes> {
+        let recent_bytes = self.layers.iter().map(|layer| layer.bytes as u64).sum();
+        Some(ViewBytes { recent_bytes, ..self.engine.bytes()? })
     }
 
     fn skip_damage(&mut self) {
