@@ -99,3 +99,30 @@ fn flipped_bit_in_a_compressed_block_is_damage() {
         assert!(matches!(read(directory.path()), Err(StoreError::Damaged(_))), "byte {position}");
     }
 }
+
+#[test]
+fn view_knows_the_space_that_a_copy_of_its_rows_needs() {
+    use flotilla_storage::store::StoreView;
+    let mut rng = Rng::new(1);
+    for noise_bytes in [0, 500, 1_000] {
+        let mut value = || {
+            let mut bytes = Vec::from_iter((0..noise_bytes).map(|_| rng.next_u64() as u8));
+            bytes.resize(1_000, 0);
+            Bytes::from(bytes)
+        };
+        let rows: Rows = (1_000..2_000).map(|id| (format!("{id}").into(), value())).collect();
+        let directories = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let [source, copy] = [0, 1].map(|at| open(directories[at].path(), 2));
+        write(&source, &rows);
+        // A third of the source is garbage.
+        write(&source, &rows[..500]);
+        write(&copy, &rows);
+        let bytes = source.view().unwrap().bytes().unwrap();
+        let needed = copy.disk_bytes();
+        assert!(bytes.least_bytes(1_004_000) <= needed, "{bytes:?}, {needed}");
+        assert!(
+            bytes.likely_bytes(1_004_000).abs_diff(needed) < needed / 10,
+            "{bytes:?}, {needed}"
+        );
+    }
+}

@@ -31,7 +31,8 @@ mod verify;
 
 use super::row_cache::{RowCache, WrittenKeys};
 use super::{
-    CompactionPacer, MergeStatus, RowWrite, StateStore, StoreError, StoreMemory, WriteBatch,
+    CompactionPacer, CopySpace, MergeStatus, RowWrite, StateStore, StoreError, StoreMemory,
+    WriteBatch,
 };
 use crate::disk::{Disk, DiskError, FileDisk, LostFile};
 use bytes::Bytes;
@@ -266,6 +267,11 @@ impl StateStore for EngineStore {
     fn has_room(&self, bytes: usize) -> bool {
         // The log grows meanwhile. Without any space, even deletes could not be written.
         self.0.space().usable >= bytes as u64 / 2 * 3
+    }
+
+    fn copy_space(&self) -> CopySpace {
+        let reserve = lock(&self.0.reserve).bytes;
+        self.0.space().for_copy(reserve)
     }
 
     fn release_reserve(&self) {

@@ -1,6 +1,7 @@
 //! How much of the free space merges may use, and the space that the store keeps for a full disk.
 
 use crate::disk::{Disk, DiskError, FileDisk};
+use crate::store::CopySpace;
 
 const MIB: u64 = 1 << 20;
 const RESERVE_NAME: &str = "reserve";
@@ -26,6 +27,12 @@ impl Space {
     /// replica that lags learns of the deletes only from a copy.
     pub(super) fn floor_of_copy(self) -> u64 {
         (self.usable / 4).max(2 * MIB).min(self.floor())
+    }
+
+    pub(super) fn for_copy(self, reserve: u64) -> CopySpace {
+        let Space { free, usable, total } = self;
+        let kept_for_puts = (256 * MIB).min(total / 8);
+        CopySpace { free, usable, reserve, floor: self.floor(), kept_for_puts }
     }
 
     /// Slightly more than a node needs to accept puts.

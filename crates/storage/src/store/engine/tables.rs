@@ -7,7 +7,7 @@ use super::sizing::Totals;
 use super::table::{Run, Table};
 use super::{Engine, is_damage, store_error};
 use crate::store::layout::prefix_end;
-use crate::store::{RowVisitor, StoreError, StoreView};
+use crate::store::{RowVisitor, StoreError, StoreView, ViewBytes};
 use bytes::Bytes;
 use lsm_tree::merge::Merger;
 use lsm_tree::mvcc_stream::MvccStream;
@@ -209,6 +209,11 @@ impl StoreView for EngineView {
             skips_damage: self.tables.skips_damage,
             ..Tables::new(runs.collect())
         });
+    }
+
+    fn bytes(&self) -> Option<ViewBytes> {
+        let Totals { file_bytes, row_bytes, .. } = self.tables.totals;
+        Some(ViewBytes { file_bytes, row_bytes, recent_bytes: 0 })
     }
 
     fn skip_damage(&mut self) {
