@@ -62,12 +62,13 @@ pub enum ControlCommand {
         /// One of the voters.
         preferred_leader: Option<NodeId>,
     },
-    /// Replaces a damaged or diverged replica by one with a new id on the same node.
+    /// Replaces a damaged, diverged or outdated replica by one with a new id on the same node.
     ReseedReplica {
         group: GroupId,
         replica: ReplicaId,
     },
-    /// Replicas have left the Raft configuration of their group.
+    /// Lets the nodes delete these replicas. They have left the Raft configuration of their group,
+    /// or they are retired and their successors need their disk space.
     ConfirmLeft {
         group: GroupId,
         /// Refused if the epoch of the group's record is a different one.

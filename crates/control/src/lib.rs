@@ -40,7 +40,7 @@ pub use observed::{NodeHealth, Observed};
 pub use planner::{Change, PlanCache, PlanLimits, plan, preview};
 pub use reconcile::{Step, next_step};
 pub use recovery::{RecoveredGroup, Recovery};
-pub use replacement::replace_damaged;
+pub use replacement::plan_replacements;
 pub use resharding::{Resharder, Resharding, ShardRules};
 pub use row::RowKey;
 pub use state::{

@@ -1,5 +1,6 @@
 //! The actual state of the cluster, as the nodes report it to the control leader.
 
+use flotilla_protocol::copies::WaitingCopy;
 use flotilla_protocol::report::GroupReport;
 use flotilla_types::{GroupId, IdMap, IdSet, Member, NodeId, ReplicaKey};
 use std::collections::BTreeMap;
@@ -20,6 +21,10 @@ pub struct Observed {
     pub free_bytes: IdMap<NodeId, u64>,
     /// Nodes that refuse the snapshots of new shard replicas.
     pub full: IdSet<NodeId>,
+    /// The copies that do not fit on the disk of a node.
+    pub waiting_copies: BTreeMap<(GroupId, NodeId), WaitingCopy>,
+    /// Nodes that are shutting down, or have damage in their store that may affect any replica.
+    pub failing: IdSet<NodeId>,
     /// Nodes that have found themselves unfit to lead.
     pub degraded: IdSet<NodeId>,
     /// All nodes that are up have a control state of at least this epoch.
@@ -43,7 +48,12 @@ impl Observed {
     }
 
     pub(super) fn can_join(&self, group: GroupId, node: NodeId) -> bool {
-        self.is_up(node) && (group == GroupId::CONTROL || !self.full.contains(&node))
+        self.is_up(node) && (group == GroupId::CONTROL || !self.lacks_space(group, node))
+    }
+
+    /// Whether the node would refuse the snapshot for a new replica of this shard.
+    pub(super) fn lacks_space(&self, group: GroupId, node: NodeId) -> bool {
+        self.full.contains(&node) || self.waiting_copies.contains_key(&(group, node))
     }
 
     /// The report of a leader that is up.

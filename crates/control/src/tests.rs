@@ -98,8 +98,9 @@ fn migration_starts_only_if_all_copies_fit_on_the_disk() {
         split(&state, 0, 2048, 4096).expect("one copy fits"),
     ));
     assert!(
-        split(&state, 1, 6144, 8192)
-            .is_err_and(|reason| reason.starts_with("a lacks the disk space"))
+        split(&state, 1, 6144, 8192).is_err_and(
+            |reason| reason.ends_with("for a copy of shard 1: free 1.2GiB, or add nodes")
+        )
     );
 }
 

@@ -3,8 +3,9 @@
 use crate::cluster::recovery::Order;
 use bytes::Bytes;
 use flotilla_control::Inventory;
+use flotilla_protocol::copies::WaitingCopy;
 use flotilla_protocol::report::{Figures, Report};
-use flotilla_types::{IdMap, Instant};
+use flotilla_types::{GroupId, IdMap, Instant};
 
 /// Decodes a report, encodes it again, and compares.
 pub fn report(bytes: Bytes) {
@@ -39,6 +40,7 @@ pub fn report_seed() -> Bytes {
         unsure: Vec::new(),
         probes: Some(Default::default()),
         usage: Default::default(),
+        waiting_copies: vec![WaitingCopy { group: GroupId(1), missing_bytes: 7, old_rows: None }],
         hot_keys: Default::default(),
     }
     .encode()

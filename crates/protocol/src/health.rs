@@ -8,6 +8,8 @@ use std::fmt;
 pub const LATE_BACKUP: &str = "the continuous backup";
 /// The same for a late standby.
 pub const LATE_STANDBY: &str = "the standby";
+/// Follows the node and the missing bytes in the problem of a copy that does not fit.
+pub const SPACE_FOR_COPY: &str = "of disk space for a copy of";
 
 /// Whether an operator has to act.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -7,7 +7,7 @@
 //! | [`age`], [`home`] | the order of reservations; where the calls on busy keys meet |
 //! | [`recipient`] | whether the client of a request is still there |
 //! | [`admin`], [`access`] | requests of operators, and rights of users |
-//! | [`message`], [`report`] | messages between nodes |
+//! | [`message`], [`report`], [`copies`] | messages between nodes |
 //! | [`keyspace`], [`ownership`], [`migration`] | slots, and how their keys move |
 //! | [`counts`], [`deadlines`], [`level`] | numbers of keys; requests that need format level 2 |
 //! | [`status`], [`health`], [`stats`] | the status document and the metrics |
@@ -16,6 +16,7 @@ pub mod access;
 pub mod admin;
 pub mod age;
 pub mod call;
+pub mod copies;
 pub mod counts;
 pub mod databases;
 pub mod deadlines;

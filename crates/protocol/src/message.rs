@@ -6,6 +6,7 @@ use super::call::Question;
 use super::request::{Failure, Reply, Request};
 use super::scan::{ScanItem, ScanPart, ScanRequest};
 use super::transaction::TransactionId;
+use crate::copies::CopySize;
 use crate::databases::{Allowances, Total, WaitCause};
 use crate::heartbeat::Heartbeat;
 use borsh::{BorshDeserialize, BorshSerialize};
@@ -50,6 +51,8 @@ pub enum PeerMessage {
         /// With the last chunk: the Raft message that offers the snapshot, and the encoded state of
         /// the replica.
         finish: Option<(Box<Message>, Bytes)>,
+        /// With the first chunk of a shard. Needs `Feature::SizedCopies`.
+        size: Option<CopySize>,
     },
     /// The response to a chunk.
     SnapshotTaken {
@@ -478,8 +481,21 @@ impl PeerMessage {
                 out.write_u8(5);
                 answer.encode(out);
             }
-            PeerMessage::SnapshotChunk { group, from, to, transfer, number, bytes, finish } => {
-                out.write_value(&(6u8, group, from, to, transfer, number));
+            PeerMessage::SnapshotChunk {
+                group,
+                from,
+                to,
+                transfer,
+                number,
+                bytes,
+                finish,
+                size,
+            } => {
+                match size {
+                    Some(size) => out.write_value(&(46u8, size)),
+                    None => out.write_u8(6),
+                }
+                out.write_value(&(group, from, to, transfer, number));
                 out.write_bytes(bytes);
                 out.write_bool(finish.is_some());
                 if let Some((message, state)) = finish {
@@ -572,7 +588,8 @@ impl PeerMessage {
             },
             4 => PeerMessage::ReadConfirm(ReadConfirm::decode(r)?),
             5 => PeerMessage::ReadConfirmed(ReadConfirmed::decode(r)?),
-            6 => PeerMessage::SnapshotChunk {
+            kind @ (6 | 46) => PeerMessage::SnapshotChunk {
+                size: if kind == 46 { Some(r.value("size of the copy")?) } else { None },
                 group: r.value("group")?,
                 from: r.value("replica")?,
                 to: r.value("replica")?,
@@ -750,6 +767,26 @@ mod tests {
         assert_encoding(&PeerMessage::Heartbeat(heartbeat), bytes);
         let needed = PeerMessage::NeededEntries(vec![(GroupId(2), LogIndex(3))]);
         assert_encoding(&needed, b"\x2a\x01\0\0\0\x02\0\0\0\x03\0\0\0\0\0\0\0");
+    }
+
+    #[test]
+    fn size_precedes_the_fields_of_a_chunk() {
+        let chunk = |size| PeerMessage::SnapshotChunk {
+            group: GroupId(1),
+            from: ReplicaId(2),
+            to: ReplicaId(3),
+            transfer: 4,
+            number: 0,
+            bytes: Bytes::from_static(b"r"),
+            finish: None,
+            size,
+        };
+        let fields = &b"\x01\0\0\0\x02\0\0\0\0\0\0\0\x03\0\0\0\0\0\0\0\x04\0\0\0\0\0\0\0\
+                        \0\0\0\0\x01\0\0\0r\0"[..];
+        assert_encoding(&chunk(None), &[b"\x06", fields].concat());
+        let size = CopySize { least_bytes: 5, likely_bytes: 6 };
+        let start = b"\x2e\x05\0\0\0\0\0\0\0\x06\0\0\0\0\0\0\0";
+        assert_encoding(&chunk(Some(size)), &[start, fields].concat());
     }
 
     #[test]

@@ -2,6 +2,7 @@
 //!
 //! Reports are neither replicated nor stored. The latest one counts.
 
+use crate::copies::WaitingCopy;
 use crate::databases::UsageReport;
 use crate::probes::Probes;
 use borsh::{BorshDeserialize, BorshSerialize};
@@ -28,6 +29,9 @@ const FORMAT_WITH_PROBES: u8 = 13;
 const FORMAT_WITH_USAGE: u8 = 14;
 /// The same, followed by [`Probes::loop_delay`]. Needs `Feature::LoopDelays`.
 const FORMAT_WITH_LOOP_DELAY: u8 = 15;
+/// Precedes [`Report::waiting_copies`], which a report of another format follows. Needs
+/// `Feature::SizedCopies`.
+const FORMAT_WITH_COPIES: u8 = 16;
 
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Report {
@@ -57,6 +61,8 @@ pub struct Report {
     pub probes: Option<Probes>,
     #[borsh(skip)]
     pub usage: UsageReport,
+    #[borsh(skip)]
+    pub waiting_copies: Vec<WaitingCopy>,
 }
 
 /// A key with much of the load of its slot.
@@ -305,6 +311,22 @@ pub struct ScrubReport {
 
 impl Report {
     pub fn encode(&self) -> Bytes {
+        let rest = self.encode_without_copies();
+        if self.waiting_copies.is_empty() {
+            return rest;
+        }
+        encode_with_format(FORMAT_WITH_COPIES, &(&self.waiting_copies, rest))
+    }
+
+    pub fn decode(bytes: Bytes) -> Result<Report, DecodeError> {
+        if bytes.first() != Some(&FORMAT_WITH_COPIES) {
+            return Report::decode_without_copies(bytes);
+        }
+        let (waiting_copies, rest) = decode_with_format(FORMAT_WITH_COPIES, "report", bytes)?;
+        Ok(Report { waiting_copies, ..Report::decode_without_copies(rest)? })
+    }
+
+    fn encode_without_copies(&self) -> Bytes {
         let clocks = self.groups.iter().map(|(group, one)| (*group, one.slots.clock_ahead_ms));
         let ahead: IdMap<GroupId, u64> = clocks.filter(|(_, ms)| *ms > 0).collect();
         let parts = (self, &ahead, &self.unsure, &self.hot_keys, self.probes, &self.usage);
@@ -331,7 +353,7 @@ impl Report {
         encode_with_format(FORMAT_WITH_CLOCKS, &(self, ahead))
     }
 
-    pub fn decode(bytes: Bytes) -> Result<Report, DecodeError> {
+    fn decode_without_copies(bytes: Bytes) -> Result<Report, DecodeError> {
         let (mut report, ahead): (Report, IdMap<GroupId, u64>) = match bytes.first() {
             Some(&FORMAT_WITH_LOOP_DELAY) => {
                 let (report, ahead, unsure, hot_keys, probes, usage, delay) =
@@ -425,6 +447,7 @@ mod tests {
         };
         Report {
             usage: UsageReport::default(),
+            waiting_copies: Vec::new(),
             probes: None,
             at: Instant::ZERO,
             epoch: 1,
@@ -478,6 +501,20 @@ mod tests {
         let report = Report { probes: Some(probes), ..report_with(7) };
         let rest = borsh::to_vec(&([0u32; 2], report.probes, &report.usage, 5u32)).unwrap();
         let expected = Bytes::from([&[15][..], &report_with(7).encode()[1..], &rest].concat());
+        assert_eq!(report.encode(), expected);
+        assert_eq!(Report::decode(expected), Ok(report));
+    }
+
+    #[test]
+    fn waiting_copies_precede_a_report_of_another_format() {
+        let old_rows = Some(crate::copies::OldRows { replica: ReplicaId(5), bytes: 6 });
+        let copy = WaitingCopy { group: GroupId(3), missing_bytes: 4, old_rows };
+        let report = Report { waiting_copies: vec![copy], ..report_with(7) };
+        let start = b"\x10\x01\0\0\0\x03\0\0\0\x04\0\0\0\0\0\0\0\
+                      \x01\x05\0\0\0\0\0\0\0\x06\0\0\0\0\0\0\0";
+        let rest = report_with(7).encode();
+        let length = (rest.len() as u32).to_le_bytes();
+        let expected = Bytes::from([&start[..], &length, &rest].concat());
         assert_eq!(report.encode(), expected);
         assert_eq!(Report::decode(expected), Ok(report));
     }

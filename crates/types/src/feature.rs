@@ -98,6 +98,8 @@ pub enum Feature {
     BrakeReports,
     /// The points of an archive count the keys of each database.
     CountedPoints,
+    /// A snapshot names its size, and nodes report the copies that do not fit on their disks.
+    SizedCopies,
 }
 
 impl Feature {
@@ -152,6 +154,7 @@ impl Feature {
             | Feature::BeyondQuotas
             | Feature::BrakeReports
             | Feature::CountedPoints => 5,
+            Feature::SizedCopies => 6,
         }
     }
 

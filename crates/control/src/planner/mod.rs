@@ -17,8 +17,8 @@
 //! node that is down, or from a damaged leader, waits. It does not count towards the limits, so
 //! that it does not block others.
 //!
-//! **Full nodes** get no new replicas either. Repairs and moves in progress use another node, if
-//! there is one.
+//! **Full nodes** get no new replicas either, nor does a node get a shard that does not fit on its
+//! disk. Repairs and moves in progress use another node, if there is one.
 
 mod control_group;
 mod leaders;

@@ -129,7 +129,7 @@ impl Planner<'_> {
         if !unused.is_empty() {
             desired.extend(assign(&nodes, unused, self.state.replicas_desired as usize));
         }
-        if !self.observed.full.is_empty() {
+        if !self.observed.full.is_empty() || !self.observed.waiting_copies.is_empty() {
             self.avoid_full_nodes(&nodes, &mut desired);
         }
         desired.insert(GroupId::CONTROL, self.control_nodes(&nodes, &control, &desired));
@@ -153,7 +153,8 @@ impl Planner<'_> {
             let is_urgent = self.is_urgent(record, members.len()) || !joiners.is_empty();
             let lacks_space = |node: &NodeId| {
                 joiners.contains(node)
-                    || (self.observed.full.contains(node) && record.desired_on(*node).is_none())
+                    || (self.observed.lacks_space(*group, *node)
+                        && record.desired_on(*node).is_none())
             };
             while let Some(at) = members.iter().position(|node| is_urgent && lacks_space(node)) {
                 let rank = |(node, NodeWeight { zone, weight }): &(&NodeId, &NodeWeight)| {
@@ -177,7 +178,7 @@ impl Planner<'_> {
         }
     }
 
-    /// The full nodes that a move in progress waits for.
+    /// The nodes without space that a move in progress waits for.
     fn full_joiners(&self, group: GroupId) -> Vec<NodeId> {
         let record = &self.state.groups[&group];
         let Some(report) = self.observed.live_report(group) else { return Vec::new() };
@@ -187,7 +188,7 @@ impl Planner<'_> {
             return Vec::new();
         }
         let joiners = joining(record, &report.membership);
-        joiners.filter(|node| self.observed.full.contains(node)).collect()
+        joiners.filter(|node| self.observed.lacks_space(group, *node)).collect()
     }
 
     /// Whether the move in progress can never end, because one of its nodes was removed or

@@ -68,8 +68,8 @@ pub struct Resharding<'a> {
     nodes: IdMap<NodeId, NodeWeight>,
     /// The nodes that lead the source of a migration.
     senders: IdSet<NodeId>,
-    /// The size of the largest shard that fits on each node after the migrations in progress.
-    space: IdMap<NodeId, u64>,
+    /// The bytes that the migrations in progress copy to each node.
+    incoming_bytes: IdMap<NodeId, u64>,
     is_restoring: bool,
 }
 
@@ -132,15 +132,13 @@ impl<'a> Resharding<'a> {
             Some((record, observed.groups.get(&record.migration.source.group())?))
         });
         let senders = sources.clone().map(|(_, report)| report.leader).collect();
-        let space = |node: &NodeId| {
+        let incoming = |node: &NodeId| {
             let copies = sources.clone().filter(|(record, _)| {
                 state.groups[&record.migration.target.group()].desired_on(*node).is_some()
             });
-            let usable =
-                observed.free_bytes.get(node)?.saturating_sub(RESERVE_BYTES) / SPACE_FACTOR;
-            Some((*node, usable.saturating_sub(copies.map(|(_, report)| report.bytes).sum())))
+            (*node, copies.map(|(_, report)| report.bytes).sum())
         };
-        let space = nodes.keys().filter_map(space).collect();
+        let incoming_bytes = nodes.keys().map(incoming).collect();
         let is_restoring = observed.groups.values().any(|report| report.is_restoring);
         Resharding {
             state,
@@ -148,7 +146,7 @@ impl<'a> Resharding<'a> {
             slots: state.layout.planned_slots(),
             nodes,
             senders,
-            space,
+            incoming_bytes,
             is_restoring,
         }
     }

@@ -1,6 +1,6 @@
 //! Plans one split or merge, or explains why it cannot begin.
 
-use super::{Candidate, Resharding, ShardRules};
+use super::{Candidate, RESERVE_BYTES, Resharding, SPACE_FACTOR, ShardRules};
 use crate::command::ControlCommand;
 use crate::group::GroupRecord;
 use crate::layout::{MigrationPlan, Rule, Target};
@@ -8,7 +8,7 @@ use crate::placement::assign;
 use crate::planner::choose_roles;
 use crate::reconcile::is_settled;
 use flotilla_protocol::report::GroupReport;
-use flotilla_types::{CLOCK_TOLERANCE_MS, GroupId, NodeId, ShardId, Slots};
+use flotilla_types::{ByteSize, CLOCK_TOLERANCE_MS, GroupId, NodeId, ShardId, Slots};
 
 /// Migrations of smaller shards need not take turns.
 const SMALL_BYTES: u64 = 1 << 20;
@@ -77,12 +77,17 @@ impl<'a> Resharding<'a> {
         targets: impl IntoIterator<Item = NodeId>,
     ) -> Result<(), String> {
         let bytes = self.report(source).map_or(0, |report| report.bytes);
-        let full = targets
-            .into_iter()
-            .find(|node| self.space.get(node).is_some_and(|space| bytes > SMALL_BYTES.max(*space)));
-        let Some(node) = full else { return Ok(()) };
+        if bytes <= SMALL_BYTES {
+            return Ok(());
+        }
+        let shortage = |node: NodeId| {
+            let needed = (bytes + self.incoming_bytes.get(&node)?) * SPACE_FACTOR + RESERVE_BYTES;
+            let missing = needed.saturating_sub(*self.observed.free_bytes.get(&node)?);
+            (missing > 0).then_some((node, ByteSize(missing)))
+        };
+        let Some((node, missing)) = targets.into_iter().find_map(shortage) else { return Ok(()) };
         Err(format!(
-            "{} lacks the disk space for a copy of shard {}: free some space, or add nodes",
+            "{} lacks the disk space for a copy of shard {}: free {missing}, or add nodes",
             self.state.name_of(node),
             source.0
         ))

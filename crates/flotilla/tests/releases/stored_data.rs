@@ -149,7 +149,7 @@ fn directory_keeps_its_marker_and_its_log_format_until_the_upgrade_ends() {
         assert_eq!(marker(), format!("flotilla data-dir, format {level}\n"));
         assert_eq!(newest_segment_format(&cluster), Some(if level < 3 { 1 } else { 2 }));
         cluster.finish_upgrade();
-        assert_eq!(marker(), "flotilla data-dir, format 5\n");
+        assert_eq!(marker(), "flotilla data-dir, format 6\n");
         cluster.wait_for("sector checksums", || {
             cluster.ask("PUT /v1/kv/key", "", b"");
             newest_segment_format(&cluster).filter(|format| *format == 2)

@@ -5,6 +5,7 @@ use flotilla_control::{ControlChanges, ControlCommand, ControlState, Removal, Ro
 use flotilla_node::boot::Identity;
 use flotilla_node::fuzzing;
 use flotilla_protocol::call::{Question, ReservationId, RoutedCall, Topic};
+use flotilla_protocol::copies::CopySize;
 use flotilla_protocol::message::{
     DegradedReason, Forward, LeaderCommit, LeaderCommits, PeerMessage, ScanForward,
 };
@@ -299,6 +300,7 @@ pub(super) fn messages() -> Vec<PeerMessage> {
             number: 0,
             bytes: Bytes::from_static(b"rows"),
             finish: None,
+            size: Some(CopySize { least_bytes: 3, likely_bytes: 4 }),
         },
         PeerMessage::ControlAsk { epoch: 3, orphan: Some((group, ReplicaId(3))) },
         PeerMessage::Digest { group, replica: ReplicaId(3), index: LogIndex(9), hash: 1 },

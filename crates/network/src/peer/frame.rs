@@ -365,6 +365,7 @@ mod tests {
             number,
             bytes,
             finish: None,
+            size: None,
         }
     }
 

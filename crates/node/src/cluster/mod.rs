@@ -34,7 +34,7 @@ use control_sender::ControlSender;
 use flotilla_control::verdicts::Judge;
 use flotilla_control::{
     ControlAnswer, ControlCommand, Inventory, Observed, PlanCache, PlanLimits, Resharder,
-    replace_damaged,
+    plan_replacements,
 };
 use flotilla_protocol::databases::Allowances;
 use flotilla_protocol::message::PeerMessage;
@@ -153,7 +153,7 @@ impl Cluster {
             return;
         }
         let observed = self.reports.observed(cx);
-        let mut commands = replace_damaged(&cx.control, &observed);
+        let mut commands = plan_replacements(&cx.control, &observed);
         if commands.is_empty() {
             commands = self.plan_cache.plan(&cx.control, &observed, &plan_limits(&observed, cx));
         }

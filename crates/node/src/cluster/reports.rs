@@ -95,6 +95,7 @@ impl Reports {
 
     /// Combines the reports for the planner.
     pub(crate) fn observed(&self, cx: &Context) -> Observed {
+        use DegradedReason::{DamagedStore, DiskFull, ShuttingDown, StuckStore};
         let reports = || self.latest.values().map(|(_, report)| report);
         let damaged = reports().flat_map(|report| &report.damaged).copied().collect();
         let mut observed = Observed { damaged, epoch_min: cx.control.epoch, ..Observed::default() };
@@ -107,10 +108,16 @@ impl Reports {
                 if let Some(bytes) = report.figures.disk_free_bytes {
                     observed.free_bytes.insert(*node, bytes);
                 }
+                for copy in &report.waiting_copies {
+                    observed.waiting_copies.insert((copy.group, *node), *copy);
+                }
             }
             let degraded = cx.peers.degraded(*node, cx.now.instant);
-            if matches!(degraded, Some(DegradedReason::DiskFull | DegradedReason::StuckStore)) {
+            if matches!(degraded, Some(DiskFull | StuckStore)) {
                 observed.full.insert(*node);
+            }
+            if matches!(degraded, Some(DamagedStore | StuckStore | ShuttingDown)) {
+                observed.failing.insert(*node);
             }
             if degraded.is_some() {
                 observed.degraded.insert(*node);

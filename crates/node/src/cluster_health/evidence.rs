@@ -2,6 +2,7 @@
 //! nodes.
 
 use super::JOIN_TIME;
+use flotilla_protocol::copies::WaitingCopy;
 use flotilla_protocol::message::DegradedReason;
 use flotilla_protocol::status::ArchiveStatus;
 use flotilla_types::failure_detection::DOWN_AFTER;
@@ -66,6 +67,8 @@ pub struct GroupEvidence {
     pub damaged_on: IdSet<NodeId>,
     /// The nodes whose replica may have forgotten writes, each with the nodes that must answer it.
     pub unsure_on: IdMap<NodeId, Vec<NodeId>>,
+    /// The nodes on whose disk a copy of it does not fit.
+    pub waiting_copies: IdMap<NodeId, WaitingCopy>,
 }
 
 impl Evidence {

@@ -49,6 +49,10 @@ struct ShardHealth {
     restoring: usize,
     /// Shards that serve but lost replicas, by how many are left and desired.
     reduced: BTreeMap<(usize, usize), usize>,
+    /// Of these, the shards with a voter on a node that is down, or with too few voters.
+    short_of_nodes: usize,
+    /// Of these, the shards whose copy does not fit on a disk.
+    short_of_space: usize,
     incomplete: usize,
     /// Shards whose leaders have not reported.
     unknown: Vec<GroupId>,
@@ -86,6 +90,7 @@ pub fn assess(evidence: &Evidence) -> Health {
     let unreachable = broken_links(evidence);
     let mut problems = node_problems(evidence, shards.down.is_empty());
     problems.extend(link_problem(&unreachable));
+    problems.extend(problems::copy_problems(evidence));
     problems.extend(shards.problems(evidence));
     problems.extend(damage_problems(evidence, &shards.down));
     problems.extend(unsure_problems(evidence, &shards.down));
@@ -185,6 +190,11 @@ impl ShardHealth {
             && let Some(left) = left
         {
             *self.reduced.entry(left).or_default() += 1;
+            let nodes = membership.voters.values();
+            let running = nodes.filter(|node| evidence.is_available(**node)).count();
+            let (_, desired) = left;
+            self.short_of_nodes += usize::from(running < desired);
+            self.short_of_space += usize::from(!state.waiting_copies.is_empty());
         }
     }
 

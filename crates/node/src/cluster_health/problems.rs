@@ -2,10 +2,11 @@
 
 use super::words::{NAMES_MAX, names, shards_in_words, time_in_words};
 use super::{Evidence, JOIN_TIME, NodeEvidence, ShardHealth, TRANSITION_TIME};
-use flotilla_protocol::health::HealthLevel;
+use flotilla_protocol::copies::WaitingCopy;
+use flotilla_protocol::health::{HealthLevel, SPACE_FOR_COPY};
 use flotilla_protocol::message::DegradedReason;
 use flotilla_types::failure_detection::DOWN_AFTER;
-use flotilla_types::{ColdSort, GroupId, NodeId};
+use flotilla_types::{ByteSize, ColdSort, GroupId, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 
 impl ShardHealth {
@@ -68,7 +69,10 @@ impl ShardHealth {
             .nodes
             .values()
             .filter(|node| node.takes_replicas && node.is_available() && !node.has_full_disk());
-        let next = if usable.count() >= evidence.replicas_desired {
+        let all_run = self.short_of_nodes == 0;
+        let next = if all_run && self.short_of_space > 0 {
+            "the missing replicas catch up once their copies fit on the disk"
+        } else if all_run || usable.count() >= evidence.replicas_desired {
             "the missing replicas catch up, or are replaced automatically"
         } else if evidence.nodes.values().any(|node| !node.is_available()) {
             "start the nodes that are down, or another one with --join"
@@ -121,6 +125,30 @@ pub(super) fn damage_problems(evidence: &Evidence, down: &[GroupId]) -> Vec<Stri
         format!("{name} has damaged replicas ({}): {next}", names(&groups))
     };
     damaged.into_iter().map(problem).collect()
+}
+
+/// The copies that do not fit on a disk: for each node, those that lack the most.
+pub(super) fn copy_problems(evidence: &Evidence) -> Vec<String> {
+    let mut waiting: BTreeMap<&str, Vec<WaitingCopy>> = BTreeMap::new();
+    for (node, copy) in evidence.groups.values().flat_map(|state| &state.waiting_copies) {
+        waiting.entry(evidence.name(*node)).or_default().push(*copy);
+    }
+    let mut problems = Vec::new();
+    for (name, mut copies) in waiting {
+        copies.cold_sort_by(|a, b| b.missing_bytes.cmp(&a.missing_bytes));
+        for copy in copies.iter().take(NAMES_MAX) {
+            let next = if copy.obstacle().is_some() {
+                "it deletes its old rows of that shard automatically while all other replicas are \
+                 up, intact and current; otherwise free that much space"
+            } else {
+                "free that much space there, enlarge its disk, or delete keys"
+            };
+            let missing = ByteSize(copy.missing_bytes);
+            problems
+                .push(format!("{name} lacks {missing} {SPACE_FOR_COPY} {}: {next}", copy.group));
+        }
+    }
+    problems
 }
 
 pub(super) fn founding_problem(group: &GroupId) -> String {

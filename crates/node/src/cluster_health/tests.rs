@@ -99,6 +99,29 @@ fn expect(evidence: &Evidence, level: HealthLevel, can_lose_nodes: usize, texts:
 const THREE: &[&[u64]] = &[&[1, 2, 3], &[1, 2, 3]];
 
 #[test]
+fn copy_that_does_not_fit_names_its_missing_bytes_instead_of_another_node() {
+    use flotilla_protocol::copies::{OldRows, WaitingCopy};
+    let mut evidence = cluster(3, THREE);
+    node(&mut evidence, 3).degraded = Some(DegradedReason::DiskFull);
+    group(&mut evidence, 1).lagging.insert(ReplicaId(3));
+    group(&mut evidence, 1).lagging_for = Duration::from_secs(60);
+    expect(
+        &evidence,
+        HealthLevel::Degraded,
+        0,
+        &["2 of 3 replicas: the missing replicas catch up"],
+    );
+    for (old_mib, advice) in [(119, "free that much space"), (120, "it deletes its old rows")] {
+        let old_rows = Some(OldRows { replica: ReplicaId(3), bytes: old_mib << 20 });
+        let copy = WaitingCopy { group: GroupId(1), missing_bytes: 120 << 20, old_rows };
+        group(&mut evidence, 1).waiting_copies.insert(NodeId(3), copy);
+        let problem =
+            format!("n3 lacks 120MiB of disk space for a copy of {}: {advice}", GroupId(1));
+        expect(&evidence, HealthLevel::Degraded, 0, &[&problem, "once their copies fit"]);
+    }
+}
+
+#[test]
 fn healthy_clusters_have_no_problems() {
     expect(&cluster(3, THREE), HealthLevel::Ok, 1, &["3 nodes, 1 shard: can lose any 1 node"]);
     expect(

@@ -6,7 +6,6 @@ use crate::shards::repair::scrub::{ScrubAnswer, StepResult};
 use crate::shards::repair::{divergence, scrub, unsure};
 use crate::shards::requests::lag;
 use crate::shards::snapshot::receiver;
-use crate::shards::snapshot::receiver::Chunk;
 use crate::shards::snapshot::sender::ChunkAck;
 use crate::turn::effect::RangeJob;
 use crate::turn::event::StoreEvent;
@@ -41,7 +40,13 @@ impl Shards {
                 cx,
                 turn,
             ),
-            StoreEvent::SnapshotRows { replica, generation, accepted } => {
+            StoreEvent::SpaceMeasured { replica, space, old_rows } => {
+                self.handle_space_measured(replica, space, old_rows, cx, turn);
+            }
+            StoreEvent::SnapshotRows { replica, generation, accepted, is_disk_full } => {
+                if is_disk_full {
+                    self.copies.note_failure(replica.group, cx.now.instant);
+                }
                 self.handle_snapshot_rows(replica, generation, accepted, cx, turn);
             }
             StoreEvent::SnapshotInstalled { replica, generation, state } => {
@@ -200,46 +205,6 @@ impl Shards {
     ) {
         let ack = ChunkAck { from, transfer, number, accepted };
         self.transfers.handle_taken(ack, &mut self.replicas, cx, turn);
-    }
-
-    pub(crate) fn handle_snapshot_chunk(
-        &mut self,
-        node: NodeId,
-        message: PeerMessage,
-        cx: &Context,
-        turn: &mut Turn,
-    ) {
-        let PeerMessage::SnapshotChunk { group, from, to, transfer, number, bytes, finish } =
-            message
-        else {
-            return;
-        };
-        let refusal = PeerMessage::SnapshotTaken { group, transfer, number, accepted: false };
-        if !self.ensure_replica(ReplicaKey { group, replica: to }, node, cx, turn) {
-            return turn.send(node, refusal);
-        }
-        if number == 0 && !receiver::has_room_for_snapshot(group, &self.replicas, cx) {
-            return turn.send(node, refusal);
-        }
-        let is_stuck = self.is_store_stuck(cx);
-        let Some(replica) = self.replicas.get_mut(&group) else { return };
-        if replica.group.is_asking() {
-            return turn.send(node, refusal);
-        }
-        replica.note_sender(from, node);
-        // The rest of the disk is for the log and for deletes. A replica that lags may need a
-        // snapshot to learn of them.
-        let is_disk_reserved = self.disk.is_low() && !replica.is_initialized();
-        if group != GroupId::CONTROL && (is_stuck || is_disk_reserved) {
-            replica.receiver.abort(turn);
-            return turn.send(node, refusal);
-        }
-        let chunk_bytes = bytes.len();
-        let chunk = Chunk { from: node, transfer, number, bytes, finish };
-        if !replica.receiver.accept(chunk, cx.now.instant, turn) {
-            return turn.send(node, refusal);
-        }
-        self.checkpoints.note_applied(chunk_bytes);
     }
 
     pub(crate) fn has_migration_task(&self, task: u64) -> bool {

@@ -78,6 +78,7 @@ use requests::cursors::Cursors;
 use requests::lag;
 use requests::reads::Reads;
 use requests::scan::ScanParts;
+use snapshot::disk_space::Copies;
 use snapshot::sender::Transfers;
 use watch::Watches;
 
@@ -97,6 +98,7 @@ pub(crate) struct Shards {
     watches: Watches,
     migrations: Migrations,
     transfers: Transfers,
+    copies: Copies,
     scrubs: Scrubs,
     recoveries: Recoveries,
     repairs: Repairs,
@@ -201,6 +203,7 @@ impl Shards {
     /// last confirmed that the control state here is the latest, if that is recent enough.
     pub(crate) fn reconcile(&mut self, confirmed: Option<Instant>, cx: &Context, turn: &mut Turn) {
         self.transfers.expire(&mut self.replicas, cx, turn);
+        self.review_copies(cx);
         self.outages.report(&self.replicas, cx, turn);
         requests::transactions::drive_transactions(&mut self.replicas, cx, turn);
         requests::sessions::sweep_sessions(&mut self.replicas, cx, turn);

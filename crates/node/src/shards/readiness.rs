@@ -52,7 +52,10 @@ impl Readiness {
             last_copied = cx.now.instant;
         }
         let may_lag = cx.now.instant >= last_copied + PATIENCE;
-        let stale = replicas.values().filter(|replica| !follows_log(replica, may_lag, cx));
+        let is_stale = |replica: &&Replica| {
+            !follows_log(replica, may_lag, cx) || has_predecessor_as_voter(replica, cx)
+        };
+        let stale = replicas.values().filter(is_stale);
         let without_vote =
             groups_that_need_vote(cx).filter(|group| !replicas.get(group).is_some_and(votes));
         let behind: Vec<GroupId> =
@@ -77,6 +80,13 @@ fn is_led(replica: &Replica, cx: &Context) -> bool {
 fn follows_log(replica: &Replica, may_lag: bool, cx: &Context) -> bool {
     let is_recent = |at| may_lag || cx.now.instant <= at + cx.plus_round_trips(LAG_MAX, 2);
     !replica.group.is_unsure() && current_at(replica, cx).is_some_and(is_recent)
+}
+
+/// The control state no longer lists a predecessor whose rows had to make room for the copy.
+fn has_predecessor_as_voter(replica: &Replica, cx: &Context) -> bool {
+    let members = replica.group.membership();
+    let mut voters = members.voters.iter().chain(&members.outgoing);
+    voters.any(|(id, node)| *node == cx.me && *id != replica.key().replica)
 }
 
 /// A joint configuration still needs a majority of the old voters.

@@ -64,6 +64,7 @@ impl Shards {
             groups,
             figures: Figures::default(),
             usage: self.report_usage(cx),
+            waiting_copies: self.waiting_copies(cx),
             probes: cx.peers.probes().filter(|_| cx.control.allows(Feature::Verdicts)),
             unsure: self.unsure.report(&self.replicas, &self.repairs, cx),
         }

@@ -30,6 +30,7 @@ impl Shards {
         Shards {
             reads: Reads::new(cx.me, turn.next_number()),
             transfers: Transfers::new(cx.now.instant),
+            copies: Default::default(),
             replicas: Replicas::default(),
             log: LogQueue::default(),
             log_reads: Default::default(),

@@ -29,6 +29,8 @@ fn may_pass(job: &StoreJob, group: GroupId) -> bool {
         StoreJob::Apply(_)
         | StoreJob::Persist
         | StoreJob::Sweep
+        | StoreJob::MeasureSpace { .. }
+        | StoreJob::ReleaseReserve
         | StoreJob::CloseSnapshot { .. } => true,
         StoreJob::ReadSnapshot { replica, .. }
         | StoreJob::InstallRows { replica, .. }

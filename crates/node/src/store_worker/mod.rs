@@ -19,7 +19,7 @@ use crate::turn::effect::StoreJob;
 use crate::turn::event::StoreEvent;
 use flotilla_protocol::request::{Failure, FailureReason, Reply};
 use flotilla_state_machine::{
-    Applier, ApplyError, InstallError, PageStart, Prefetcher, ReplicaState, SharedView,
+    Applier, ApplyError, ChunkError, InstallError, PageStart, Prefetcher, ReplicaState, SharedView,
     StateMachineFaults,
 };
 use flotilla_storage::store::{StateStore, StoreError, StoreView};
@@ -151,13 +151,26 @@ impl<S: StateStore> StoreWorker<S> {
                 self.sending.remove(&transfer);
                 None
             }
+            StoreJob::MeasureSpace { replica, old } => {
+                let old_rows = old.map(|old| self.measure_rows(old)).transpose()?.flatten();
+                let space = self.store().copy_space();
+                Some(StoreEvent::SpaceMeasured { replica, space, old_rows })
+            }
+            StoreJob::ReleaseReserve => {
+                self.store().release_reserve();
+                None
+            }
             StoreJob::InstallRows { replica, generation, first, chunk } => {
                 let begun =
                     if first { self.applier.begin_install(replica, generation) } else { Ok(()) };
                 let written =
                     begun.and_then(|()| self.applier.install_rows(replica, generation, chunk));
+                let is_disk_full = matches!(
+                    written,
+                    Err(InstallError::Refused { source: ChunkError::DiskFull, .. })
+                );
                 let accepted = accepted(written)?.is_some();
-                Some(StoreEvent::SnapshotRows { replica, generation, accepted })
+                Some(StoreEvent::SnapshotRows { replica, generation, accepted, is_disk_full })
             }
             StoreJob::FinishInstall { replica, generation, state } => {
                 let state = accepted(self.applier.finish_install(replica, generation, *state))?

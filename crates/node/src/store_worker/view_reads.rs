@@ -5,6 +5,7 @@
 
 use super::{StoreWorker, failed};
 use crate::turn::event::StoreEvent;
+use flotilla_protocol::copies::OldRows;
 use flotilla_state_machine::{SnapshotRead, SnapshotReader, ViewRead};
 use flotilla_storage::store::{StateStore, StoreError, StoreView};
 use flotilla_types::{GroupId, LogIndex, ReplicaKey};
@@ -36,6 +37,15 @@ impl<S: StateStore> StoreWorker<S> {
         self.damage = damage;
         self.sending.insert(transfer, Arc::new(Mutex::new(reader)));
         Ok(event)
+    }
+
+    /// `None` if the replica has no readable state.
+    pub(super) fn measure_rows(&self, key: ReplicaKey) -> Result<Option<OldRows>, StoreError> {
+        let reader = match SnapshotReader::open(self.store().view()?, key) {
+            Err(StoreError::Damaged(_)) => None,
+            reader => reader?,
+        };
+        Ok(reader.map(|reader| OldRows { replica: key.replica, bytes: reader.size().likely_bytes }))
     }
 
     pub(super) fn continue_snapshot(
@@ -82,7 +92,7 @@ fn read_chunk<V: StoreView>(
 ) -> Result<Option<SnapshotRead>, StoreError> {
     let Some(bytes) = reader.next_chunk(bytes_max)? else { return Ok(None) };
     let state = reader.state().clone();
-    Ok(Some(SnapshotRead { group, state, bytes, last: reader.is_finished() }))
+    Ok(Some(SnapshotRead { group, state, bytes, last: reader.is_finished(), size: reader.size() }))
 }
 
 fn outcome_of_chunk(

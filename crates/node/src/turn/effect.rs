@@ -144,6 +144,10 @@ pub enum StoreJob {
         /// The sender's number for the transfer.
         transfer: u64,
     },
+    /// Measure the space for a snapshot to `replica`, and the rows that it would supersede.
+    MeasureSpace { replica: ReplicaKey, old: Option<ReplicaKey> },
+    /// Give the reserve of the disk to the next snapshot.
+    ReleaseReserve,
     /// Write rows of an incoming snapshot into a generation that no read uses. `first` deletes the
     /// rows of an earlier attempt.
     InstallRows { replica: ReplicaKey, generation: u32, first: bool, chunk: Bytes },

@@ -3,14 +3,15 @@
 pub use crate::turn::effect::ReplyId;
 use crate::turn::effect::ReplyTo;
 use bytes::Bytes;
+use flotilla_protocol::copies::OldRows;
 use flotilla_protocol::message::PeerMessage;
 use flotilla_protocol::probes::MachineSample;
 use flotilla_protocol::recipient::Recipient;
 use flotilla_protocol::request::{Failure, Reply, Request};
 use flotilla_state_machine::{ExpiredKeys, GroupApplied, SharedView, SnapshotRead, ViewRead};
 use flotilla_storage::log::LogEnd;
-use flotilla_storage::store::CheckpointAdvice;
 use flotilla_storage::store::layout::RowPrefix;
+use flotilla_storage::store::{CheckpointAdvice, CopySpace};
 use flotilla_types::{
     Entry, GroupId, IdMap, Instant, Key, LogIndex, NodeId, ReplicaId, ReplicaKey, Timestamp,
 };
@@ -108,12 +109,16 @@ pub enum StoreEvent {
         /// `None`: the replica has no readable state.
         chunk: Option<Box<SnapshotRead>>,
     },
+    /// The result of a [`crate::StoreJob::MeasureSpace`].
+    SpaceMeasured { replica: ReplicaKey, space: CopySpace, old_rows: Option<OldRows> },
     /// The rows of a chunk of an incoming snapshot were written.
     SnapshotRows {
         replica: ReplicaKey,
         generation: u32,
         /// Whether the chunk was complete and followed the last one.
         accepted: bool,
+        /// Whether it was refused for lack of space.
+        is_disk_full: bool,
     },
     /// The replica has switched to the new generation, durably.
     SnapshotInstalled {

@@ -311,6 +311,7 @@ impl World {
                 PeerMessage::Heartbeat(_) => Some(Feature::Echoes),
                 PeerMessage::RelayedScan(_) => Some(Feature::RelayedScans),
                 PeerMessage::NeededEntries(_) => Some(Feature::NeededEntries),
+                PeerMessage::SnapshotChunk { size: Some(_), .. } => Some(Feature::SizedCopies),
                 _ => None,
             };
             if feature.is_some_and(|feature| !feature.is_allowed_at(self.scenario.formats.max)) {

@@ -34,6 +34,7 @@ mod sentinel;
 mod sick_hot_key;
 mod sick_nodes;
 mod slow_hosts;
+mod small_disks;
 mod stale_reads;
 mod steady_clients;
 mod traffic;

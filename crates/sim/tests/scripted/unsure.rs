@@ -42,7 +42,7 @@ fn operate(world: &mut World, host: HostNumber, action: AdminAction) -> AdminRep
     }
 }
 
-fn recover(world: &mut World, host: HostNumber) {
+pub(super) fn recover(world: &mut World, host: HostNumber) {
     let reply = operate(world, host, AdminAction::Recover { plan: None });
     let plan: serde_json::Value = serde_json::from_slice(&reply.body).expect("JSON");
     let plan = plan["plan"].as_str().unwrap_or_else(|| panic!("{reply:?}")).to_owned();
@@ -50,7 +50,7 @@ fn recover(world: &mut World, host: HostNumber) {
     run_for(world, seconds(30));
 }
 
-fn restart_as_copy(world: &mut World, host: HostNumber) {
+pub(super) fn restart_as_copy(world: &mut World, host: HostNumber) {
     world.kill(host, true);
     world.copy_files(host);
     world.start(host);

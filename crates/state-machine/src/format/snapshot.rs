@@ -9,6 +9,7 @@ use super::state::ReplicaState;
 use crate::StateMachineFaults;
 use crate::maintenance::load::decode_state;
 use bytes::{BufMut, Bytes, BytesMut};
+use flotilla_protocol::copies::CopySize;
 use flotilla_storage::store::layout::{self, GENERATION_PREFIX_BYTES, RowKind, RowPrefix};
 use flotilla_storage::store::{StoreError, StoreView, WriteBatch};
 use flotilla_types::wire::{DecodeError, Reader, Write};
@@ -19,6 +20,8 @@ const FORMAT: u8 = 1;
 const KIND_ROWS: u8 = 0;
 const KIND_END: u8 = 1;
 const HEADER_BYTES: usize = 10;
+/// About what a snapshot has for each key, besides the key and its value.
+pub const ROW_OVERHEAD: u64 = 32;
 
 /// Why a chunk or a whole snapshot is refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -105,6 +108,19 @@ impl<V: StoreView> SnapshotReader<V> {
     /// The replica's state in the view. The control state is sent as rows.
     pub fn state(&self) -> &ReplicaState {
         &self.state
+    }
+
+    /// The disk space that a copy of the rows needs. Reads none of them.
+    pub fn size(&self) -> CopySize {
+        let ReplicaState { bytes, keys, .. } = self.state;
+        let row_bytes = bytes + keys * ROW_OVERHEAD;
+        let Some(view) = self.view.bytes() else {
+            return CopySize { least_bytes: bytes, likely_bytes: row_bytes };
+        };
+        CopySize {
+            least_bytes: view.least_bytes(bytes),
+            likely_bytes: view.likely_bytes(row_bytes),
+        }
     }
 
     pub fn is_finished(&self) -> bool {

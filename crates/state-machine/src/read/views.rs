@@ -2,6 +2,7 @@
 
 use crate::{ReplicaState, ScrubStep};
 use bytes::Bytes;
+use flotilla_protocol::copies::CopySize;
 use flotilla_storage::store::StoreError;
 use flotilla_types::{GroupId, LogIndex, ReplicaKey};
 use std::fmt;
@@ -24,6 +25,8 @@ pub struct SnapshotRead {
     /// Rows in the format of snapshot chunks.
     pub bytes: Bytes,
     pub last: bool,
+    /// Of the whole snapshot.
+    pub size: CopySize,
 }
 
 impl fmt::Debug for ViewRead {

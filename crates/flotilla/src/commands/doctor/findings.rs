@@ -5,7 +5,7 @@ use super::{databases, settings, slow_nodes};
 use crate::commands::cluster::prefer_leaders;
 use crate::commands::cluster::status::insecure_nodes;
 use flotilla_client::ClientError;
-use flotilla_protocol::health::{HealthLevel, LATE_BACKUP, LATE_STANDBY};
+use flotilla_protocol::health::{HealthLevel, LATE_BACKUP, LATE_STANDBY, SPACE_FOR_COPY};
 use flotilla_protocol::verdict::Symptom;
 use indicatif::{HumanBytes, HumanDuration};
 use std::collections::BTreeMap;
@@ -539,6 +539,11 @@ fn disk_latency(facts: &Facts) -> Judgement {
 
 fn disk_space(facts: &Facts) -> Judgement {
     let nodes = facts.metrics(["flotilla_disk_free_bytes", "flotilla_disk_total_bytes"]);
+    let reported = facts.status.health.problems.iter();
+    let copies: Vec<&String> = reported.filter(|text| text.contains(SPACE_FOR_COPY)).collect();
+    // Another node would not help a replica that waits for its copy.
+    let awaits_copy =
+        |name: &str| copies.iter().any(|text| text.starts_with(&format!("{name} lacks ")));
     let problem = |(name, [free, total]): &(&str, [f64; 2])| {
         let text = format!(
             "{name} has {} of {} free",
@@ -549,10 +554,11 @@ fn disk_space(facts: &Facts) -> Judgement {
             "delete other files, enlarge the file system, or start another node with --join"
                 .to_owned();
         fix.extend(databases::advice_for_disk(facts));
-        (*free < DISK_FREE_MIN.min(total / 5.0)).then_some((text, fix))
+        (*free < DISK_FREE_MIN.min(total / 5.0) && !awaits_copy(name)).then_some((text, fix))
     };
+    let of_copies = copies.iter().map(|text| split_problem(text));
     (
-        nodes.iter().filter_map(problem).collect(),
+        of_copies.chain(nodes.iter().filter_map(problem)).collect(),
         least(&nodes).map(|free| format!("at least {} free", HumanBytes(free as u64))),
     )
 }

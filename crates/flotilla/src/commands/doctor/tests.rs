@@ -441,6 +441,16 @@ fn sick_node_and_slow_link_are_only_warnings() {
 }
 
 #[test]
+fn copy_that_does_not_fit_is_the_only_finding_about_its_disk() {
+    let mut facts = healthy();
+    facts.set("n3", "flotilla_disk_free_bytes", 1e6);
+    let text = "n3 lacks 120MiB of disk space for a copy of s1";
+    facts.status.health.problems.push(format!("{text}: free that much space"));
+    let failed = findings(&facts).into_iter().filter(|finding| finding.fix.is_some());
+    assert_eq!(failed.map(|finding| finding.text).collect::<Vec<_>>(), [text]);
+}
+
+#[test]
 fn full_disk_names_the_largest_database_that_is_no_cache() {
     let mut facts = healthy();
     facts.set("n2", "flotilla_disk_free_bytes", 1e6);

@@ -107,7 +107,7 @@ fn upgrade_return_and_upgrade(mut cluster: TestCluster, release: &str, load: Loa
     }
     Content::load(&cluster).verify(&cluster, Preserved::Versions);
     replicas::verify(&mut cluster);
-    assert!(cluster.refusal(0, old).contains("format 5"));
+    assert!(cluster.refusal(0, old).contains("format 6"));
     println!("{rounds} writes and {rounds} transactions, each applied once");
     println!("rounds of the queues: {:?}", load.queue_rounds());
 }

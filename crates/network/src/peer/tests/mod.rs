@@ -160,6 +160,7 @@ fn chunk(number: u32) -> PeerMessage {
         number,
         bytes: Bytes::from_static(b"rows"),
         finish: None,
+        size: None,
     }
 }
 

@@ -171,6 +171,11 @@ fn add_faulty_replicas(node: NodeId, report: &Report, groups: &mut IdMap<GroupId
             group.damaged_on.insert(node);
         }
     }
+    for copy in &report.waiting_copies {
+        if let Some(group) = groups.get_mut(&copy.group) {
+            group.waiting_copies.insert(node, *copy);
+        }
+    }
     for replica in &report.unsure {
         if let Some(group) = groups.get_mut(&replica.key.group) {
             group.unsure_on.insert(node, replica.waits_for.clone());

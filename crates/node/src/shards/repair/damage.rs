@@ -7,7 +7,7 @@
 //!    data may still be needed.
 //! 3. The node retires the old replica: a tombstone in the log ensures that it never votes again.
 //! 4. When the group runs without the old replica, the new one has the data. Only then the old rows
-//!    are deleted.
+//!    are deleted, unless the copy needs their space (decision 19).
 
 use crate::shards::leadership::hand_over;
 use crate::shards::repair::recovery::Recoveries;
@@ -19,7 +19,7 @@ use crate::turn::{Context, FollowUp, Turn};
 use flotilla_control::{HeldReplica, PlacementStatus};
 use flotilla_state_machine::ReplicaState;
 use flotilla_storage::log::{LogRecord, Recovered, RecoveredReplica};
-use flotilla_types::{Entry, IdMap, IdSet, ReplicaKey, Term};
+use flotilla_types::{Entry, GroupId, IdMap, IdSet, ReplicaKey, Term};
 
 /// The damaged and the retired replicas of a node.
 #[derive(Debug, Default)]
@@ -122,6 +122,18 @@ impl Repairs {
 
     pub(crate) fn has_tombstone(&self, key: ReplicaKey) -> bool {
         self.tombstones.contains(&key)
+    }
+
+    /// Whether this node has had another replica of the group.
+    pub(crate) fn has_tombstone_in(&self, group: GroupId) -> bool {
+        self.tombstones.iter().any(|key| key.group == group)
+    }
+
+    /// Of the retired replicas of a group whose rows are still here.
+    pub(crate) fn largest_retired(&self, group: GroupId) -> Option<ReplicaKey> {
+        let retired = self.retired.iter().filter(|(key, _)| key.group == group);
+        let bytes = |retired: &Retired| retired.remains.as_ref().map(|remains| remains.held.bytes);
+        retired.max_by_key(|(_, retired)| bytes(retired)).map(|(key, _)| *key)
     }
 
     /// The replica never runs again, also after a restart.

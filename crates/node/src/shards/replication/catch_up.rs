@@ -14,6 +14,7 @@ use crate::turn::effect::Notice;
 use crate::turn::{Context, Fitness, Turn};
 use flotilla_consensus::ENTRY_OVERHEAD;
 use flotilla_protocol::request::Request;
+use flotilla_state_machine::ROW_OVERHEAD;
 use flotilla_types::{Instant, LogIndex, ReplicaId};
 use std::time::Duration;
 
@@ -23,8 +24,6 @@ const LAG_TIME_MAX: Duration = Duration::from_secs(10);
 const STALLED_AFTER: Duration = Duration::from_secs(2);
 /// Writes get this much credit however slow the replica is.
 const BYTES_PER_MS_MIN: u64 = 64;
-/// About what a snapshot has for each key, besides the key and its value.
-const ROW_OVERHEAD: u64 = 32;
 
 /// A leader's view of a voter that needs a snapshot, or of a future voter that lags.
 #[derive(Debug)]

@@ -35,6 +35,8 @@ pub(crate) struct Checkpoints {
     shrunk_bytes: u64,
     /// The entries that the log has kept after the last checkpoint.
     kept_bytes: usize,
+    /// Whether a copy waits for space, which deleted rows may still take.
+    is_space_awaited: bool,
 }
 
 impl Checkpoints {
@@ -47,6 +49,7 @@ impl Checkpoints {
             effort_bytes: 0,
             shrunk_bytes: 0,
             kept_bytes: 0,
+            is_space_awaited: false,
         }
     }
 
@@ -99,6 +102,10 @@ impl Checkpoints {
         self.kept_bytes = bytes;
     }
 
+    pub(crate) fn note_space_awaited(&mut self) {
+        self.is_space_awaited = true;
+    }
+
     /// A sweep has deleted rows. They free their space after a checkpoint.
     pub(crate) fn note_swept(&mut self) {
         self.applied_bytes += SWEEP_BYTES;
@@ -130,6 +137,7 @@ impl Checkpoints {
         let has_garbage = shrunk_bytes >= GARBAGE_BYTES || advice.speeds_up_scans;
         effort_bytes / EFFORT_FACTOR >= cx.config.memory.checkpoint_bytes as u64
             || (has_garbage && elapsed >= GARBAGE_INTERVAL)
+            || (self.is_space_awaited && elapsed >= FULL_DISK_INTERVAL)
             || (!disk.is_full() && self.kept_bytes > disk.kept_bytes_max(cx))
             || (self.applied_bytes > 0 && elapsed >= interval)
     }

@@ -47,6 +47,10 @@ impl Disk {
         self.free_bytes = bytes;
     }
 
+    pub(crate) fn free_bytes(&self) -> Option<u64> {
+        self.free_bytes
+    }
+
     /// The limit for the entries that the log keeps after their checkpoint.
     pub(crate) fn kept_bytes_max(&self, cx: &Context) -> usize {
         // The files of the log can take six times the size of the entries.

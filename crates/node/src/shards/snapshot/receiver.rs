@@ -16,6 +16,7 @@ use crate::turn::effect::StoreJob;
 use crate::turn::{Context, Turn};
 use bytes::Bytes;
 use flotilla_consensus::{Message, Ready, SnapshotMeta};
+use flotilla_protocol::copies::CopySize;
 use flotilla_protocol::message::PeerMessage;
 use flotilla_state_machine::ReplicaState;
 use flotilla_storage::log::{InstallPhase, InstallRecord, LogRecord};
@@ -36,6 +37,8 @@ pub(crate) struct Receiver {
     replica: ReplicaKey,
     /// The next generation of rows that a snapshot may fill.
     next_generation: u32,
+    /// A first chunk that waits until the store has measured its space.
+    offered: Option<(Chunk, CopySize)>,
     incoming: Option<Incoming>,
     install: Option<Install>,
 }
@@ -73,6 +76,7 @@ pub(crate) struct Install {
 }
 
 /// Some rows of a snapshot.
+#[derive(Debug)]
 pub(crate) struct Chunk {
     pub(crate) from: NodeId,
     pub(crate) transfer: u64,
@@ -80,6 +84,13 @@ pub(crate) struct Chunk {
     pub(crate) bytes: Bytes,
     /// In the last chunk: Raft's message, and the encoded state.
     pub(crate) finish: Option<(Box<Message>, Bytes)>,
+}
+
+impl Chunk {
+    pub(super) fn refuse(&self, group: GroupId, turn: &mut Turn) {
+        let Chunk { from, transfer, number, .. } = *self;
+        turn.send(from, PeerMessage::SnapshotTaken { group, transfer, number, accepted: false });
+    }
 }
 
 /// The store has all rows of a snapshot.
@@ -107,7 +118,7 @@ pub(crate) fn has_room_for_snapshot(group: GroupId, replicas: &Replicas, cx: &Co
 }
 
 /// Whether the other voters that this node reaches are too few for a majority.
-fn is_needed(replica: &Replica, cx: &Context) -> bool {
+pub(super) fn is_needed(replica: &Replica, cx: &Context) -> bool {
     let is_other = |_, node| node != cx.me && cx.is_reachable(node);
     replica.voter_term().is_some() && !replica.group.membership().is_quorum(is_other)
 }
@@ -115,7 +126,13 @@ fn is_needed(replica: &Replica, cx: &Context) -> bool {
 impl Receiver {
     /// No generation up to `used_generation` is filled again.
     pub(crate) fn new(replica: ReplicaKey, used_generation: u32) -> Receiver {
-        Receiver { replica, next_generation: used_generation + 1, incoming: None, install: None }
+        Receiver {
+            replica,
+            next_generation: used_generation + 1,
+            offered: None,
+            incoming: None,
+            install: None,
+        }
     }
 
     pub(crate) fn is_receiving(&self) -> bool {
@@ -124,6 +141,18 @@ impl Receiver {
 
     pub(crate) fn is_installing(&self) -> bool {
         self.install.is_some()
+    }
+
+    /// Keeps a first chunk. It replaces an incomplete snapshot, whose space it needs.
+    pub(super) fn hold_offer(&mut self, chunk: Chunk, size: CopySize, turn: &mut Turn) {
+        self.abort(turn);
+        if let Some((earlier, _)) = self.offered.replace((chunk, size)) {
+            earlier.refuse(self.replica.group, turn);
+        }
+    }
+
+    pub(super) fn take_offer(&mut self) -> Option<(Chunk, CopySize)> {
+        self.offered.take()
     }
 
     /// Passes a chunk to the store, and returns whether it did. A first chunk replaces an

@@ -353,6 +353,9 @@ impl Transfers {
         } else {
             None
         };
+        let names_size = outgoing.number == 0
+            && outgoing.source.group != GroupId::CONTROL
+            && cx.control.allows(Feature::SizedCopies);
         let message = PeerMessage::SnapshotChunk {
             group: outgoing.source.group,
             from: outgoing.source.replica,
@@ -361,6 +364,7 @@ impl Transfers {
             number: outgoing.number,
             bytes: chunk.bytes,
             finish,
+            size: names_size.then_some(chunk.size),
         };
         outgoing.number += 1;
 
@@ -523,6 +527,7 @@ mod tests {
     use super::*;
     use crate::fixtures::{SHARD, at, context};
     use crate::shards::tests::{TestShards, accepted};
+    use flotilla_protocol::copies::CopySize;
     use flotilla_state_machine::ReplicaState;
 
     use flotilla_types::Membership;
@@ -541,6 +546,7 @@ mod tests {
                 state,
                 bytes: Bytes::from_static(b"rows"),
                 last: false,
+                size: CopySize { least_bytes: 4, likely_bytes: 4 },
             }),
             read_due_at: None,
             is_reading: false,

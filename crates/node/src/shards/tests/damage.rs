@@ -508,6 +508,7 @@ fn new_replica_does_not_take_the_reserve_of_the_disk() {
             number,
             bytes: Bytes::new(),
             finish: None,
+            size: None,
         };
         test.shards.handle_snapshot_chunk(NodeId(2), chunk, &test.cx, &mut test.turn);
         assert_eq!(test.shard().receiver.is_receiving(), !is_low);
@@ -531,6 +532,7 @@ fn stuck_store_takes_no_snapshot() {
             number: 0,
             bytes: Bytes::new(),
             finish: None,
+            size: None,
         };
         test.at(seconds);
         test.shards.handle_snapshot_chunk(NodeId(2), chunk, &test.cx, &mut test.turn);

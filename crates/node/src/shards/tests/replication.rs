@@ -188,6 +188,7 @@ fn incomplete_snapshot_is_deleted_after_its_sender_stopped() {
         number: 0,
         bytes: Bytes::new(),
         finish: None,
+        size: None,
     };
     test.shards.handle_snapshot_chunk(NodeId(2), chunk, &test.cx, &mut test.turn);
     let mut is_deleted = |seconds: u64| {
