@@ -144,7 +144,7 @@ pub const RUNS: &[Run] = &[
     },
     Run {
         name: "size",
-        about: "stores of many times their memory: a full disk, power cuts, growth (root)",
+        about: "stores of many times their memory: full disks, power cuts, growth (root)",
         options: "--value-bytes 4000 --rounds 200 --load-mib 20480",
         kind: Custom(|context, report| Box::pin(size::run(context, report))),
     },

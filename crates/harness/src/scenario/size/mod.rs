@@ -2,6 +2,7 @@
 
 mod growth;
 mod items;
+mod returning_node;
 mod small_disk;
 
 use crate::cgroup::OwnCgroup;
@@ -12,9 +13,11 @@ use anyhow::Context;
 use flotilla_local_cluster::cluster::{Cluster, redis_specs};
 use items::Items;
 
+const CASES: [&str; 4] = ["full-disk", "power", "return", "growth"];
+
 pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()> {
     let parent = OwnCgroup::find()?;
-    for case in context.options.select(&["full-disk", "power", "growth"], |name| name)? {
+    for case in context.options.select(&CASES, |name| name)? {
         let context = context.subdirectory(case)?;
         let mut specs = redis_specs(&context.directory, 5)?;
         let mut cgroups = Vec::new();
@@ -27,6 +30,7 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
         let result = match *case {
             "full-disk" => small_disk::fill(&context, specs.remove(0), &mut part).await,
             "power" => small_disk::cut_power(&context, specs.remove(0), &mut part).await,
+            "return" => returning_node::to_full_disk(&context, specs, &mut part).await,
             _ => growth::run(&context, specs, &mut part).await,
         };
         part.case("all data", result.map(|()| "is right".to_owned()));
