@@ -23,6 +23,8 @@ const DATA_BYTES: u64 = 600 * MIB;
 const OVERWRITTEN_BYTES: u64 = 50 * MIB;
 /// A little less than the eighth of the disk that puts need, and the twentieth that is for root.
 const JUST_FULL_BYTES: u64 = 180 * MIB;
+/// A log keeps a quarter of it for a node that is away.
+const LOG_BYTES_MAX: &str = "256MiB";
 const WAIT_MAX: Duration = Duration::from_secs(300);
 const AWAY: usize = 2;
 
@@ -32,25 +34,24 @@ struct Absence {
     items: Items,
     /// The directory of the last node's disk.
     mount_point: PathBuf,
-    _disks: Vec<LoopDisk>,
+    _disk: LoopDisk,
 }
 
 impl Absence {
     async fn begin(context: &RunContext, mut specs: Vec<NodeSpec>) -> anyhow::Result<Absence> {
         specs.truncate(3);
-        let mut disks = Vec::new();
         for spec in &mut specs {
-            let mount_point = context.directory.join(format!("{}-disk", spec.name));
-            let image = mount_point.with_extension("img");
-            disks.push(LoopDisk::create(&image, &mount_point, DISK_BYTES)?);
-            spec.data_dir = mount_point.join("data");
-            spec.flags.extend(flags(&["--shards", "2"]));
+            // Only the last node has a small disk. On a full one, another node could need a
+            // snapshot itself while the last one is away.
+            spec.flags.extend(flags(&["--shards", "2", "--log-bytes-max", LOG_BYTES_MAX]));
         }
-        let mount_point = context.directory.join(format!("{}-disk", specs[AWAY].name));
+        let mount_point = context.directory.join("disk");
+        let disk = LoopDisk::create(&mount_point.with_extension("img"), &mount_point, DISK_BYTES)?;
+        specs[AWAY].data_dir = mount_point.join("data");
         let cluster = Cluster::start(&context.binary, specs).await?;
         let mut items = items_of(&cluster, context);
         items.addresses.truncate(AWAY);
-        let mut absence = Absence { cluster, items, mount_point, _disks: disks };
+        let mut absence = Absence { cluster, items, mount_point, _disk: disk };
         let Absence { cluster, items, .. } = &mut absence;
         let (deleted, overwritten, count) = ends_of_blocks(items);
         items.run(Write { round: 0 }, 0..count).await?;
@@ -58,7 +59,10 @@ impl Absence {
         cluster.operator().wait_until(WAIT_MAX, |view| view.health.shards_incomplete == 0).await?;
         cluster.stop_cleanly(AWAY);
         items.run(Delete, 0..deleted).await?;
-        items.run(Write { round: 1 }, deleted..overwritten).await?;
+        // That is more than the logs keep.
+        for _ in 0..3 {
+            items.run(Write { round: 1 }, deleted..overwritten).await?;
+        }
         Ok(absence)
     }
 
