@@ -87,8 +87,11 @@ impl Absence {
         caught_up?;
         self.cluster.wait_ready(AWAY).await?;
         report.figure("seconds until it has caught up", began.elapsed().as_secs());
-        report.require(written < 2 * DATA_BYTES, "the node has repeated its copies");
         let address = self.cluster.addresses()[AWAY];
+        let merged = metric(address, "flotilla_store_compacted_bytes_total").await?;
+        report.figure("written by its merges, MiB", merged / MIB);
+        let copied = written.saturating_sub(merged);
+        report.require(copied < DATA_BYTES, "the node has repeated its copies");
         let snapshots = metric(address, "flotilla_snapshots_installed_total").await?;
         report.require(snapshots >= 2, "the node has caught up without snapshots");
         let output = std::fs::read_to_string(&self.cluster.spec(AWAY).output)?;
