@@ -112,17 +112,8 @@ fn upgrade_return_and_upgrade(mut cluster: TestCluster, release: &str, load: Loa
         wait_for_receipts_to_expire(&cluster);
     }
     Content::load(&cluster).verify(&cluster, Preserved::Versions);
-    // Without a new level, the way back stays open.
-    let can_return = release == COMMIT_06 && LEVEL_06 == NEWEST_LEVEL;
-    if can_return {
-        cluster.stop_all();
-        cluster.start_all(old);
-        Content::load(&cluster).verify(&cluster, Preserved::Versions);
-    }
     replicas::verify(&mut cluster);
-    if !can_return {
-        assert!(cluster.refusal(0, old).contains(&format!("format {NEWEST_LEVEL}")));
-    }
+    assert!(cluster.refusal(0, old).contains(&format!("format {NEWEST_LEVEL}")));
     println!("{rounds} writes and {rounds} transactions, each applied once");
     println!("rounds of the queues: {:?}", load.queue_rounds());
 }

@@ -1,6 +1,7 @@
 //! How much of the free space merges may use.
 
-use crate::disk::low_space::is_low;
+use crate::disk::low_space::{is_low, reserve_of};
+use crate::store::CopySpace;
 
 const MIB: u64 = 1 << 20;
 
@@ -25,6 +26,12 @@ impl Space {
     /// replica that lags learns of the deletes only from a copy.
     pub(super) fn floor_of_copy(self) -> u64 {
         (self.usable / 4).max(2 * MIB).min(self.floor())
+    }
+
+    pub(super) fn for_copy(self, reserve: u64) -> CopySpace {
+        let Space { free, usable, total } = self;
+        let kept_for_puts = reserve_of(total);
+        CopySpace { free, usable, reserve, floor: self.floor(), kept_for_puts }
     }
 
     /// Slightly more than a node needs to accept puts.
