@@ -21,7 +21,7 @@
 //! | `keyspace` | `SCAN`, `KEYS`, `DBSIZE`, `FLUSHALL` |
 //! | `requests`, `error` | passes operations on strings to the node; turns failures into replies |
 //! | `calls`, `script_cache` | passes scripts and collection commands to executors; script texts |
-//! | `homes`, `hot_keys` | where the writes of busy keys go; the same at format level 4 |
+//! | `homes` | where the writes of busy keys go |
 //! | [`known_clients`] | all that is known about single libraries |
 //! | `functions` | finds the libraries of the functions in a call |
 //! | [`sentinel`] | a second service, where clients ask for a live node |
@@ -40,7 +40,6 @@ mod get_batches;
 mod held_memory;
 mod homes;
 mod host;
-mod hot_keys;
 pub mod info_text;
 mod keyspace;
 pub mod known_clients;

@@ -173,20 +173,13 @@ impl Service {
         transaction: Transaction,
         mut privileges: Privileges,
     ) -> Result<Tried, Failure> {
-        let mut running = None;
         if !transaction.is_read_only() && self.spans_shards(transaction.keys()) {
-            if self.node.allows(Feature::Ages) {
-                privileges.is_try = true;
-            } else if transaction.checks.is_empty() {
-                running = self.begin_write(|| transaction.keys().cloned());
-            }
-            let is_hot = running.as_ref().is_some_and(|write| write.route().is_some());
-            if is_hot || self.home_of(transaction.keys()).is_some() {
+            privileges.is_try = self.node.allows(Feature::Ages);
+            if self.home_of(transaction.keys()).is_some() {
                 return Ok(Tried::Busy { has_lost: false });
             }
         }
         let result = self.send(requests::transact(transaction).with_privileges(privileges)).await;
-        drop(running);
         match result {
             Err(failure) if privileges.is_try && failure.cause() == Some(Cause::KeysInUse) => {
                 Ok(Tried::Busy { has_lost: true })

@@ -2,7 +2,6 @@
 
 use crate::get_batches::GetBatches;
 use crate::homes::Homes;
-use crate::hot_keys::HotKeys;
 use crate::script_cache::ScriptCache;
 use crate::{Blocked, Node, Stats, Subscribers};
 use flotilla_commands::CallLimits;
@@ -39,7 +38,6 @@ pub struct Shared {
     pub(crate) scripts: ScriptCache,
     blocked: Blocked,
     pub(crate) homes: Homes,
-    pub(crate) hot_keys: HotKeys,
 }
 
 pub struct Service {
@@ -60,7 +58,6 @@ impl Shared {
             scripts: ScriptCache::new(settings.script_cache_bytes),
             blocked: Blocked::default(),
             homes: Homes::default(),
-            hot_keys: HotKeys::default(),
             settings,
         })
     }

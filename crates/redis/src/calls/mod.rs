@@ -3,7 +3,6 @@
 mod attempts;
 
 use crate::error::BatchError;
-use crate::hot_keys::RunningWrite;
 use crate::script_cache::CallScripts;
 use crate::{Session, functions};
 use attempts::{Attempts, Remedy};
@@ -86,10 +85,7 @@ pub(crate) async fn send(
     let Session { service, presence, .. } = session;
     let node = &*service.node;
     let is_read = request.is_read_only();
-    let may_reroute = !is_read && origin != Origin::Blocked;
-    let mut running = if may_reroute { service.begin_write(|| request.keys()) } else { None };
-    request.route = running.as_ref().and_then(|write| write.route().cloned());
-    if may_reroute {
+    if !is_read && origin != Origin::Blocked {
         service.choose_home(request);
     }
     let recipient = presence.recipient_of(request);
@@ -134,7 +130,7 @@ pub(crate) async fn send(
                     let overdue = attempts.overdue_at(node.now()).as_millis();
                     request.hints.overdue_ms = overdue.try_into().unwrap_or(u16::MAX);
                 }
-                (request.route, running) = (None, None)
+                request.route = None;
             }
             Some(Remedy::Pause(time)) => {
                 // Newer calls pass it meanwhile, so it must end if its client gives up.
@@ -162,10 +158,8 @@ pub(crate) async fn send(
     }
     // A blocked command uses its request again.
     (request.route, request.hints, request.was_held_up) = Default::default();
-    match &result {
-        Ok(_) => running.iter().for_each(RunningWrite::note_success),
-        Err(failure) if failure.cause() == Some(Cause::ClientLeft) => presence.cut_short(),
-        Err(_) => {}
+    if result.as_ref().is_err_and(|failure| failure.cause() == Some(Cause::ClientLeft)) {
+        presence.cut_short();
     }
     result
 }
