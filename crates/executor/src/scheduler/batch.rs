@@ -12,8 +12,8 @@ use flotilla_protocol::call::{Privileges, Relief};
 use flotilla_protocol::request::Failure;
 use flotilla_protocol::session::{KEPT_BYTES_MAX, kept_length_max};
 use flotilla_types::{
-    Check, Condition, Edit, Expected, Feature, Instant, KeptReply, Key, Match, Mutation, Operation,
-    OperationResult, Permit, Purpose, Transaction, TransactionResult, Version, planted_bug,
+    Check, Edit, Feature, Instant, KeptReply, Key, Mutation, Operation, OperationResult, Permit,
+    Purpose, Transaction, TransactionResult, Version, planted_bug,
 };
 use std::cell::LazyCell;
 use std::collections::BTreeSet;
@@ -216,7 +216,7 @@ impl CommitBatch {
         self.add_replies(&mut then, limits);
         let mut checks = self.checks().to_vec();
         checks.extend(self.members.iter().flat_map(Member::watch_checks));
-        // Only a call that was refused asks for this privilege, which rules out the fastest path.
+        // Only a call that was refused asks to pass as a removal or a drain.
         let relief = match &self.members[0].call {
             call if call.is_alone && !self.adds_data() => Relief::Removal,
             call if call.has_met_quota && self.commit.drains() => Relief::Drain,
@@ -240,13 +240,6 @@ impl CommitBatch {
                 || (reservation.is_some() && !node.allows(Feature::Ages));
         let is_try = !self.is_local && (then.is_empty() || !needs_coordinator);
         let privileges = Privileges { relief, is_try, ..Privileges::default() };
-        if reservation.is_none()
-            && relief == Relief::None
-            && let Some(write) = take_single_write(&checks, &mut then)
-        {
-            let send = || requests::write_as_transaction(write).send(node, timeout);
-            return Box::pin(on_behalf_of(node, self.recipient(), send));
-        }
         let transaction = Transaction { checks, ..Transaction::of(then) };
         on_behalf_of(node, self.recipient(), || match reservation {
             Some(reservation) => reservation.commit(transaction, privileges, timeout),
@@ -287,19 +280,4 @@ impl CommitBatch {
             member.set_version(row.and_then(|row| row.version(results)));
         }
     }
-}
-
-/// A commit of one row is a conditional write, which takes the node's fastest path.
-fn take_single_write(checks: &[Check], then: &mut Vec<Operation>) -> Option<Mutation> {
-    let ([check], [Operation::Write(write)]) = (checks, &then[..]) else { return None };
-    let condition = match check.expected {
-        _ if check.key != write.key => return None,
-        Expected::Version(version) => {
-            Condition { if_match: Some(Match::Versions(vec![version])), ..Condition::ALWAYS }
-        }
-        Expected::Exists(false) => Condition::IF_ABSENT,
-        _ => return None,
-    };
-    let Operation::Write(write) = then.pop()? else { return None };
-    Some(Mutation { condition, ..write })
 }

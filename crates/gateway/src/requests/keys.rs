@@ -94,19 +94,6 @@ pub fn transact_idempotent(
     })
 }
 
-/// Like [`transact`] with one put or delete, whose condition stands for the checks. It is cheaper.
-pub fn write_as_transaction(mutation: Mutation) -> TypedRequest<TransactionResult> {
-    TypedRequest::new(Request::Write(mutation), |reply| match reply {
-        Reply::Written(result @ (MutationResult::Put { .. } | MutationResult::Deleted { .. })) => {
-            Some(only(OperationResult::Written(result)))
-        }
-        Reply::Written(MutationResult::ConditionFailed { .. }) => {
-            Some(TransactionResult { succeeded: false, results: Vec::new() })
-        }
-        _ => None,
-    })
-}
-
 /// Runs the operations at one moment. A single get or write needs no transaction.
 pub fn run(operations: Vec<Operation>) -> TypedRequest<TransactionResult> {
     let request = match <[Operation; 1]>::try_from(operations) {

@@ -38,13 +38,14 @@ fn waiting_calls_share_one_commit_and_run_once() {
 }
 
 #[test]
-fn calls_on_different_keys_are_parallel_conditional_writes() {
+fn calls_on_different_keys_commit_in_parallel() {
     let mut rig = Rig::new();
     rig.submit("HSET a f 1");
     rig.submit("HSET b f 1");
     rig.poll();
     let requests: Vec<_> = rig.state().requests.values().cloned().collect();
-    assert!(matches!(requests[..], [Request::Write(_), Request::Write(_)]), "{requests:?}");
+    let are_two = matches!(requests[..], [Request::Transaction(_), Request::Transaction(_)]);
+    assert!(are_two, "{requests:?}");
 }
 
 #[test]

@@ -342,7 +342,6 @@ impl State {
                 self.fetched_rows += 1;
                 value(self.rows.get(key))
             }
-            Request::Write(mutation) => Reply::Written(self.write(mutation)),
             Request::Transaction(transaction) => Reply::Transaction(self.transact(transaction)),
             Request::Scan(scan) => Reply::Page(self.scan(scan)),
             Request::ReadShard(_, read) if let Some((_, part)) = read.reservation() => {
