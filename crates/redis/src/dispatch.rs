@@ -1,15 +1,15 @@
 //! Checks each command of a connection, and passes it to the module that runs it.
 
-use crate::multi::{Multi, set_if_absent};
-use crate::{Session, Transport, keyspace, pubsub, script_cache, tracking};
+use crate::multi::Multi;
+use crate::{Session, Transport, commit, keyspace, pubsub, script_cache, tracking};
 use bytes::Bytes;
 use flotilla_api::redis::{Frame, Protocol, Value};
 use flotilla_commands::{
-    Blocking, Command, ConnectionCommand, Flags, Invocation, KeyspaceCommand, Parsed, Plan,
+    Blocking, Command, ConnectionCommand, Flags, Invocation, KeyspaceCommand, Parsed,
     PubSubCommand, TrackingCommand,
 };
 use flotilla_protocol::call::Relief;
-use flotilla_types::{Feature, Transaction, planted_bug};
+use flotilla_types::{Feature, planted_bug};
 use std::pin::pin;
 use std::rc::Rc;
 
@@ -163,12 +163,11 @@ impl Session<'_> {
         let has_untracked_reads = is_exec && self.track_transaction();
         let commands = match parsed {
             Parsed::Exec => match self.exec(transport).await {
-                Ok(Some(commands)) => {
+                Ok(commands) => {
                     transport.replies().begin_array(commands.len());
                     commands
                 }
-                Ok(None) => vec![Parsed::Reply(Value::NullArray)],
-                Err(error) => vec![Parsed::Reply(error)],
+                Err(reply) => vec![Parsed::Reply(reply)],
             },
             Parsed::PubSub(PubSubCommand::Unsubscribe(..)) => {
                 self.push_arrived(transport.replies());
@@ -207,11 +206,9 @@ impl Session<'_> {
         let service = self.service;
         let began = self.service.node.now();
         let reply = match parsed {
-            Parsed::Keys(Plan { operations, shape }) => service
-                .transact(Transaction::of(operations), self.relief)
-                .await
-                .map(|result| service.reply(shape, &result.results)),
-            Parsed::SetIfAbsent(puts) => set_if_absent(puts, self.relief, service).await,
+            Parsed::Keys(_) | Parsed::SetIfAbsent(_) => {
+                Ok(commit::run_large_command(parsed, self).await)
+            }
             Parsed::Watch(heads) => self
                 .multi
                 .watch(heads, service)
@@ -292,15 +289,15 @@ impl Session<'_> {
         Ok(())
     }
 
-    /// See [`Multi::exec`].
-    async fn exec(&mut self, transport: &mut dyn Transport) -> Result<Option<Vec<Parsed>>, Value> {
+    /// See [`Multi::exec`]. The error is the reply: null if a watched key has changed.
+    async fn exec(&mut self, transport: &mut dyn Transport) -> Result<Vec<Parsed>, Value> {
         let began = self.service.node.now();
         let multi = self.multi.end("EXEC")?;
         self.check_queued_rights(&multi)?;
         let presence = Rc::clone(&self.presence);
         let commands = presence.poll_during(pin!(multi.exec(self)), transport).await;
         self.service.stats.durations.record(self.service.node.now() - began);
-        commands
+        commands.map_err(|error| error.reply(self.service))
     }
 }
 

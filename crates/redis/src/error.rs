@@ -9,7 +9,7 @@ use flotilla_types::Outcome;
 #[derive(Clone)]
 pub(crate) enum BatchError {
     WatchFailed,
-    /// By an executor. Nothing was applied.
+    /// By an executor, or before it was sent. Nothing was applied.
     Refused(Value),
     Failed(Failure),
     /// It has had no effect, and needs a step with fewer commands.
@@ -30,6 +30,19 @@ impl BatchError {
             BatchError::Failed(failure) => service.failure_reply(failure),
             BatchError::Postponed => service.failure_reply(Failure::too_many_unread()),
         }
+    }
+
+    pub(crate) fn may_have_applied(&self) -> bool {
+        matches!(self, BatchError::Failed(failure) if failure.outcome != Outcome::NotApplied)
+    }
+
+    /// Whether a try has lost against other work on its keys.
+    pub(crate) fn has_met_busy_keys(&self) -> bool {
+        matches!(self, BatchError::Failed(failure) if failure.cause() == Some(Cause::KeysInUse))
+    }
+
+    pub(crate) fn is_too_large(&self) -> bool {
+        matches!(self, BatchError::Failed(Failure { reason: FailureReason::TooLarge, .. }))
     }
 
     pub(crate) fn lacks_space(&self) -> bool {

@@ -15,6 +15,7 @@
 //! | `dispatch` | checks a command, and passes it to one of the following modules |
 //! | `pipeline` | runs consecutive commands together |
 //! | `multi` | `MULTI`, `EXEC` and `WATCH` |
+//! | `commit` | runs their commands on keys as a plain request, a transaction or a call |
 //! | `blocking`, `blocked` | `BLPOP` and its kind; the queues of all such commands |
 //! | `pubsub`, `subscribers` | the subscriptions of a connection; the messages for all of them |
 //! | `tracking`, `event_setting` | client-side caching; `notify-keyspace-events` |
@@ -31,6 +32,7 @@ mod blocked;
 mod blocking;
 mod calls;
 mod command_memory;
+mod commit;
 mod connection;
 mod dispatch;
 mod error;

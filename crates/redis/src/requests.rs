@@ -2,16 +2,18 @@
 
 use crate::Service;
 use crate::command_memory::too_large;
+use crate::error::BatchError;
 use flotilla_api::http::TIMEOUT_DEFAULT;
 use flotilla_api::redis::{OUTCOME_UNKNOWN, Value};
 use flotilla_commands::{Shape, reply_bytes};
 use flotilla_executor::write_timeout;
 use flotilla_gateway::{PendingResult, RequestPermit, TypedRequest, requests};
-use flotilla_protocol::call::{Privileges, Relief};
-use flotilla_protocol::request::{Cause, Failure, FailureReason, LARGE_REQUEST_BYTES};
+use flotilla_protocol::call::Relief;
+use flotilla_protocol::request::{Failure, FailureReason, LARGE_REQUEST_BYTES};
 use flotilla_types::{
-    Feature, Operation, OperationResult, Outcome, Transaction, TransactionResult,
+    Expected, Key, Operation, OperationResult, Outcome, Transaction, TransactionResult,
 };
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// How long a command waits for memory.
@@ -21,15 +23,6 @@ const CROWDED_REPLY_BYTES_MAX: usize = 16 << 10;
 /// While memory for replies is short, one reply may take this part of what is left.
 const CROWDED_REPLY_DIVISOR: usize = 8;
 const STEP_SPACE_MAX: usize = 8 << 20;
-
-/// The result of [`Service::try_transaction`].
-pub(crate) enum Tried {
-    Done(TransactionResult),
-    /// Nothing was applied. As a call, it can share a commit with its rivals.
-    Busy {
-        has_lost: bool,
-    },
-}
 
 enum Submission {
     Sent(Result<PendingResult<TransactionResult>, Failure>),
@@ -167,40 +160,38 @@ impl Service {
         self.submit(typed)?.await
     }
 
-    /// Runs a transaction whose commands could also be a call.
-    pub(crate) async fn try_transaction(
-        &self,
-        transaction: Transaction,
-        mut privileges: Privileges,
-    ) -> Result<Tried, Failure> {
-        if !transaction.is_read_only() && self.spans_shards(transaction.keys()) {
-            privileges.is_try = self.node.allows(Feature::Ages);
-            if self.home_of(transaction.keys()).is_some() {
-                return Ok(Tried::Busy { has_lost: false });
-            }
-        }
-        let result = self.send(requests::transact(transaction).with_privileges(privileges)).await;
-        match result {
-            Err(failure) if privileges.is_try && failure.cause() == Some(Cause::KeysInUse) => {
-                Ok(Tried::Busy { has_lost: true })
-            }
-            result => result.map(Tried::Done),
-        }
-    }
-
+    /// Runs a transaction up to the size limit of a command.
     pub(crate) async fn transact(
         &self,
         transaction: Transaction,
         relief: Relief,
-    ) -> Result<TransactionResult, Value> {
+    ) -> Result<TransactionResult, BatchError> {
         let bytes = transaction.data_bytes();
         let limit = self.command_bytes_max();
         if bytes > limit {
-            return Err(too_large(format_args!("the keys and values have {bytes} bytes"), limit));
+            let error = too_large(format_args!("the keys and values have {bytes} bytes"), limit);
+            return Err(BatchError::Refused(error));
         }
-        self.send(requests::transact(transaction).with_relief(relief))
-            .await
-            .map_err(|failure| self.failure_reply(failure))
+        Ok(self.send(requests::transact(transaction).with_relief(relief)).await?)
+    }
+
+    /// Reads the keys at one moment, and returns the checks that hold while they do not change.
+    pub(crate) async fn read_versions(
+        &self,
+        read: fn(Key) -> Operation,
+        keys: impl Iterator<Item = &Key> + Clone,
+    ) -> Result<BTreeMap<Key, Expected>, BatchError> {
+        let reads: Vec<Operation> = keys.clone().cloned().map(read).collect();
+        if reads.is_empty() {
+            return Ok(BTreeMap::new());
+        }
+        let result = self.transact(Transaction::of(reads), Relief::None).await?;
+        let expected = |result| match result {
+            OperationResult::Head(head) => Expected::Version(head.version),
+            OperationResult::AbsentAt(version) => Expected::AbsentSince(version),
+            _ => Expected::Exists(false),
+        };
+        Ok(keys.cloned().zip(result.results.into_iter().map(expected)).collect())
     }
 
     /// The reply to the results of a plan. Counts hits and misses.

@@ -2,12 +2,12 @@
 //! shards. It misses a key that comes and goes within one commit, during `EXEC`, or beyond the
 //! history (decision 63).
 
-use super::{Multi, read_versions};
+use super::Multi;
 use crate::Service;
-use flotilla_api::redis::Value;
+use crate::error::BatchError;
 use flotilla_feed::Histories;
 use flotilla_gateway::Gateway;
-use flotilla_types::Key;
+use flotilla_types::{Key, Operation};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -19,18 +19,18 @@ impl Multi {
         &mut self,
         absent: Vec<Key>,
         service: &Service,
-    ) -> Result<(), Value> {
+    ) -> Result<(), BatchError> {
         let histories = Histories::from_now(absent.clone(), &*service.node, HISTORY_TIME_MAX);
         self.histories.append(histories.await);
         // A key may have been created before the position was read.
-        self.watched.extend(read_versions(absent.iter(), service).await?);
+        self.watched.extend(service.read_versions(Operation::Head, absent.iter()).await?);
         Ok(())
     }
 
     /// Whether one of the absent keys has existed since `WATCH`.
-    pub(super) async fn has_appeared(&self, service: &Service) -> Result<bool, Value> {
+    pub(super) async fn has_appeared(&self, service: &Service) -> Result<bool, BatchError> {
         // Unlike a read of the history, this one waits until all acknowledged writes are applied.
-        let found = read_versions(self.histories.keys(), service).await?;
+        let found = service.read_versions(Operation::Head, self.histories.keys()).await?;
         let differs = found.iter().any(|(key, version)| self.watched[key] != *version);
         let node: Rc<dyn Gateway> = service.node.clone();
         Ok(differs || self.histories.any_created(&node, HISTORY_TIME_MAX).await)

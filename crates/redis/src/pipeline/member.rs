@@ -1,8 +1,9 @@
 //! A command or a whole `MULTI` in a pipeline, and the commands that cannot be one.
 
 use crate::Session;
+use crate::commit::{Part, Queued};
 use crate::dispatch::Accepted;
-use crate::multi::{Multi, Queued};
+use crate::multi::Multi;
 use bytes::Bytes;
 use flotilla_api::redis::Value;
 use flotilla_commands::{
@@ -98,6 +99,15 @@ impl Member {
         }
     }
 
+    pub(super) fn as_part(&self) -> Part<'_> {
+        Part {
+            commands: self.all_commands(),
+            shard: self.shard,
+            writes: self.writes,
+            is_transaction: self.is_transaction(),
+        }
+    }
+
     /// Whether it needs no batch when it is alone. Others begin as a transaction, and may become a
     /// call.
     pub(super) fn can_run_directly(&self) -> bool {
@@ -132,15 +142,6 @@ impl Member {
 
     pub(super) fn reply_bytes(&self) -> usize {
         self.reply.as_ref().map_or(0, |(_, bytes)| *bytes)
-    }
-}
-
-impl Queued {
-    fn writes(&self) -> bool {
-        match self.parsed.operations() {
-            [] => !self.command.is_read_only() || self.command.has(Flags::RUNS_SCRIPT),
-            operations => operations.iter().any(|operation| operation.mutation().is_some()),
-        }
     }
 }
 

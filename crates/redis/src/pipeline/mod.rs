@@ -7,24 +7,22 @@
 //! |---|---|
 //! | `member` | a command or a `MULTI`; the commands that end a step |
 //! | `order` | which members take effect together, and which in parallel |
-//! | `step`; `batch`, `gets` | runs the lanes of a step; the requests of one lane |
+//! | `step`, `gets` | passes the lanes of a step to `commit`; runs the lane of gets |
 //! | `stride` | the size of the steps after a refusal |
 
-mod batch;
 mod gets;
 mod member;
 mod order;
 mod step;
 mod stride;
 
-use crate::calls::{self, Origin};
+use crate::commit::{self, Queued};
 use crate::dispatch::Accepted;
 use crate::error::BatchError;
-use crate::multi::{Queued, set_if_absent};
 use crate::{Replies, Service, Session, Transport, TransportError};
 use bytes::Bytes;
 use flotilla_api::redis::Value;
-use flotilla_commands::{Invocation, Parsed, Plan, reply_bytes};
+use flotilla_commands::{Invocation, Parsed, reply_bytes};
 use flotilla_protocol::keyspace::SlotMap;
 use flotilla_types::{Feature, Operation, Permit, SMALL_BYTES_MAX, Transaction};
 use gets::Gets;
@@ -146,7 +144,9 @@ impl<'a> Pipeline<'a> {
                 let command = only.command;
                 session.tools.begin(&only.words);
                 let presence = Rc::clone(&session.presence);
-                let reply = presence.poll_during(pin!(run_single(only, session)), transport).await;
+                let reply = presence
+                    .poll_during(pin!(commit::run_lone_command(only, session)), transport)
+                    .await;
                 session.append_reply(command, reply, transport.replies());
                 end_step(1, session, transport).await;
                 session.publish_activity();
@@ -223,29 +223,6 @@ impl<'a> Pipeline<'a> {
             }
         }
         Ok(())
-    }
-}
-
-/// The usual request of a client that waits for each reply. It needs no copy of its arguments.
-async fn run_single(Queued { command, words, parsed }: Queued, session: &mut Session<'_>) -> Value {
-    let service = session.service;
-    match parsed {
-        Parsed::Keys(Plan { operations, shape }) => {
-            match service.run_alone(operations, session.relief).await {
-                Ok(result) => service.reply(shape, &result.results),
-                Err(failure) => service.failure_reply(failure),
-            }
-        }
-        Parsed::SetIfAbsent(puts) => Box::pin(set_if_absent(puts, session.relief, service))
-            .await
-            .unwrap_or_else(|error| error),
-        _ => {
-            let mut call = session.call_of(vec![Invocation { command, words }]);
-            match Box::pin(calls::run(&mut call, Origin::Pipeline, None, session)).await {
-                Ok(mut values) => values.remove(0),
-                Err(error) => error.reply(service),
-            }
-        }
     }
 }
 

@@ -1,15 +1,15 @@
 //! Runs the first open members of a section, with one batch for each lane.
 
-use super::batch::{self, Batch};
 use super::gets::Gets;
 use super::member::Member;
 use super::order::{self, Lane};
 use super::stride::Progress;
-use crate::Session;
+use crate::commit::{self, Values};
 use crate::error::BatchError;
+use crate::{Service, Session};
 use flotilla_api::redis::Value;
 use flotilla_commands::{CallRequest, unshare};
-use flotilla_types::{Permit, SMALL_BYTES_MAX};
+use flotilla_types::{Change, Operation, Permit, SMALL_BYTES_MAX};
 use futures_util::future::{join, join_all};
 use std::cell::Cell;
 
@@ -109,12 +109,35 @@ impl Step<'_> {
 
     async fn run_batch(&self, members: &mut [&mut Member], space: Option<usize>) {
         let Step { empty_call, session, .. } = *self;
-        let result = Batch { members, space, empty_call, session }.run().await;
+        let parts = Vec::from_iter(members.iter().map(|member| member.as_part()));
+        let result = commit::run_parts(&parts, space, empty_call, session).await;
         let mut is_final = space.is_none();
         if result.as_ref().is_err_and(BatchError::is_of_slowed_cache) {
             self.has_waited_in_vain.update(|has| has || members.len() == 1);
             is_final |= self.has_waited_in_vain.get();
         }
-        batch::answer(members, result, is_final, session.service);
+        answer(members, result, is_final, session.service);
+    }
+}
+
+/// Gives the members of a batch their replies. Unless the result is final, those that may succeed
+/// in a smaller batch stay open.
+fn answer(members: &mut [&mut Member], result: Values, is_final: bool, service: &Service) {
+    let error = match result {
+        Ok(values) => {
+            let mut values = values.into_iter();
+            return members.iter_mut().for_each(|one| one.set_reply(one.reply_from(&mut values)));
+        }
+        Err(error) => error,
+    };
+    let may_succeed = !is_final && (error.may_succeed_alone(members.len()) || error.lacks_space());
+    // Other shards may have space.
+    let is_full = error.is_disk_full()
+        && members.iter().all(|member| member.shard.is_some() && member.shard == members[0].shard);
+    for member in members {
+        let mut writes = member.last.parsed.operations().iter().filter_map(Operation::mutation);
+        if !may_succeed || (is_full && writes.any(|one| one.change != Change::Delete)) {
+            member.set_reply(error.clone().reply(service));
+        }
     }
 }

@@ -5,7 +5,7 @@
 
 mod commands;
 
-use crate::multi::Queued;
+use crate::commit::Queued;
 use crate::subscribers::{Inbox, Invalidation, RedirectTarget, Tracker};
 use crate::{Closed, Replies, Service, Session, User};
 use bytes::Bytes;

@@ -1,0 +1,247 @@
+//! Chooses the form in which commands commit, and what follows if that fails.
+
+use crate::error::BatchError;
+use flotilla_protocol::session::KEPT_BYTES_MAX;
+use flotilla_types::Feature;
+
+/// A shard may refuse further edits of a transaction one by one, depending on their values.
+pub(super) const EDITS_MAX: usize = 32;
+/// Reads of more keys are divided if those keep changing. Together, they would need locks.
+const LOCKED_READS_MAX: usize = 256;
+/// A call without units keeps only short replies for a failover, so few reads may join it.
+const UNKEPT_READS_MAX: usize = 64;
+/// A larger command or `MULTI` stays a transaction even if its keys are busy.
+const SMALL_OPERATIONS_MAX: usize = 64;
+const SMALL_BYTES_MAX: usize = 64 << 10;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Form {
+    /// The operations without further terms. One get or write needs no transaction. Only a single
+    /// get can wait until there is memory for its value.
+    Plain { waits_for_space: bool },
+    /// With `is_try`, it fails instead of waiting for busy keys. With `value_bytes_max`, it fails
+    /// instead of returning more.
+    Transaction { is_try: bool, value_bytes_max: Option<u32> },
+    /// A transaction that may contain `MSETNX`, and may reach the size limit of a command.
+    FullTransaction,
+    /// With `has_lost`, a try has met busy keys. With `has_units`, watches see the write of each
+    /// part, and all replies survive a failover.
+    Call { has_lost: bool, has_units: bool },
+    /// The caller runs fewer commands at a time.
+    Divide,
+    /// The caller gets the last error.
+    Fail,
+}
+
+/// Where the commands come from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Source {
+    /// The only command that has arrived.
+    LoneCommand,
+    /// A command on strings that cannot join a pipeline.
+    LargeCommand,
+    /// The only command or `MULTI` of a step. It may wait for any space.
+    WholeStep,
+    /// A part of a step, with so many bytes for its replies. Only this source can divide its work.
+    Lane { space: u32 },
+    /// A `MULTI` that cannot join a pipeline: it is large, follows `WATCH`, or has an `MSETNX` or a
+    /// command of the connection.
+    LoneMulti,
+}
+
+/// The most demanding of the commands.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Content {
+    /// Operations on strings, which need no earlier read.
+    Plans,
+    SetIfAbsent,
+    NeedsExecutor,
+}
+
+/// The facts that decide the form. Those that cannot matter keep the values of [`Work::new`].
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Work {
+    pub(super) source: Source,
+    pub(super) content: Content,
+    pub(super) format_level: u32,
+    pub(super) writes: bool,
+    /// Whether it has several parts, which the client has not asked to run at one moment.
+    pub(super) is_joined: bool,
+    /// Whether a part is a transaction by itself.
+    pub(super) has_transaction: bool,
+    /// The number of parts that only read.
+    pub(super) reads: usize,
+    /// Whether it has one part, whose writes watches need not see one by one.
+    pub(super) is_one_unit: bool,
+    pub(super) has_gets: bool,
+    /// The most bytes of values that this node fetches for commands that need only a part of them.
+    pub(super) fetch_limit: Option<u32>,
+    /// Whether one shard gets more than [`EDITS_MAX`].
+    pub(super) has_many_edits: bool,
+    pub(super) spans_shards: bool,
+    /// Whether a key is known to be busy.
+    pub(super) has_home: bool,
+    pub(super) operations: usize,
+    pub(super) bytes: usize,
+}
+
+/// `last` is the form that has just failed, with its error.
+#[inline]
+pub(super) fn next_form(work: &Work, last: Option<(Form, &BatchError)>) -> Form {
+    match last {
+        None => first_form(work),
+        Some((_, error)) if error.may_have_applied() => Form::Fail,
+        Some((form, error)) => form_after(form, error, work),
+    }
+}
+
+#[inline]
+fn first_form(work: &Work) -> Form {
+    match (work.source, work.content) {
+        (Source::LoneCommand, Content::Plans) => Form::Plain { waits_for_space: true },
+        (Source::LoneCommand, Content::NeedsExecutor) => {
+            Form::Call { has_lost: false, has_units: false }
+        }
+        (Source::LargeCommand, _)
+        | (Source::LoneCommand | Source::LoneMulti, Content::SetIfAbsent) => Form::FullTransaction,
+        (Source::LoneMulti, Content::Plans) if !work.is_small() => Form::FullTransaction,
+        _ if work.needs_call() => call_of(work),
+        _ => first_form_of_plans(work),
+    }
+}
+
+fn first_form_of_plans(work: &Work) -> Form {
+    let limit_before_call = work.limit_before_call();
+    let value_bytes_max = limit_before_call.into_iter().chain(work.space_for_values()).min();
+    if value_bytes_max.is_some() && !work.allows(Feature::Calls) {
+        return Form::Divide;
+    }
+    // A call that only reads chooses by itself where it runs.
+    if limit_before_call.is_some() && !work.writes {
+        return call_of(work);
+    }
+    let avoids_busy_keys = work.spans_shards && work.writes && (work.is_joined || work.is_small());
+    if avoids_busy_keys && work.has_home {
+        return call_of(work);
+    }
+    let is_try = if work.writes {
+        avoids_busy_keys && work.allows(Feature::Ages)
+    } else {
+        let has_many_reads = work.is_joined && work.operations > LOCKED_READS_MAX;
+        work.spans_shards && has_many_reads && work.allows(Feature::Calls)
+    };
+    if is_try || value_bytes_max.is_some() || work.source == Source::LoneMulti {
+        Form::Transaction { is_try, value_bytes_max }
+    } else {
+        Form::Plain { waits_for_space: false }
+    }
+}
+
+/// The commands have had no effect.
+fn form_after(form: Form, error: &BatchError, work: &Work) -> Form {
+    match form {
+        Form::Plain { waits_for_space: false }
+            if work.source == Source::WholeStep && !work.writes && error.lacks_space() =>
+        {
+            Form::Plain { waits_for_space: true }
+        }
+        // As a call, a write can share a commit with its rivals.
+        Form::Transaction { is_try: true, .. } if error.has_met_busy_keys() => {
+            match call_of(work) {
+                Form::Call { has_units, .. } if work.writes => {
+                    Form::Call { has_lost: true, has_units }
+                }
+                _ => Form::Divide,
+            }
+        }
+        Form::Transaction { value_bytes_max: Some(_), .. } if error.is_too_large() => {
+            if work.limit_before_call().is_some() { call_of(work) } else { Form::Divide }
+        }
+        // A `MULTI` cannot be divided. As one unit, it needs the least.
+        Form::Call { has_units: true, .. }
+            if work.needs_call() && !work.is_joined && matches!(error, BatchError::Refused(_)) =>
+        {
+            Form::Call { has_lost: false, has_units: false }
+        }
+        // A transaction has other limits.
+        Form::Call { .. } if !work.needs_call() && error.is_refusal_of_call() => {
+            match work.source {
+                Source::Lane { .. } => Form::Divide,
+                Source::WholeStep => Form::Plain { waits_for_space: true },
+                Source::LoneMulti => Form::FullTransaction,
+                Source::LoneCommand | Source::LargeCommand => Form::Fail,
+            }
+        }
+        Form::Plain { .. }
+        | Form::Transaction { .. }
+        | Form::FullTransaction
+        | Form::Call { .. } => Form::Fail,
+        Form::Divide | Form::Fail => unreachable!("{form:?} sends nothing that could fail"),
+    }
+}
+
+/// A call, or [`Form::Divide`] if the format level has none that suits the work.
+fn call_of(work: &Work) -> Form {
+    let allows_units = work.allows(Feature::JoinedCalls);
+    // Without units, changes are lost to watches. Only the promised order is worth that.
+    if work.writes && work.is_joined && !allows_units {
+        let needs_executor = work.content == Content::NeedsExecutor;
+        if work.has_transaction || !needs_executor || work.reads > UNKEPT_READS_MAX {
+            return Form::Divide;
+        }
+    }
+    Form::Call { has_lost: false, has_units: work.writes && allows_units && !work.is_one_unit }
+}
+
+impl Work {
+    #[inline]
+    pub(super) fn new(source: Source, content: Content) -> Work {
+        Work {
+            source,
+            content,
+            format_level: 0,
+            writes: false,
+            is_joined: false,
+            has_transaction: false,
+            reads: 0,
+            is_one_unit: false,
+            has_gets: false,
+            fetch_limit: None,
+            has_many_edits: false,
+            spans_shards: false,
+            has_home: false,
+            operations: 0,
+            bytes: 0,
+        }
+    }
+
+    fn allows(&self, feature: Feature) -> bool {
+        feature.is_allowed_at(self.format_level)
+    }
+
+    fn is_small(&self) -> bool {
+        self.operations <= SMALL_OPERATIONS_MAX && self.bytes <= SMALL_BYTES_MAX
+    }
+
+    /// Whether no transaction has the results that the commands have alone.
+    fn needs_call(&self) -> bool {
+        self.content != Content::Plans || (self.is_joined && self.has_many_edits)
+    }
+
+    /// With larger values, only a call keeps all replies through a failover, or leaves the values
+    /// at their leader.
+    fn limit_before_call(&self) -> Option<u32> {
+        if !self.has_gets || self.source == Source::LoneMulti {
+            return None;
+        }
+        let kept = (self.is_joined && self.writes).then_some(KEPT_BYTES_MAX as u32);
+        self.fetch_limit.into_iter().chain(kept).min()
+    }
+
+    fn space_for_values(&self) -> Option<u32> {
+        match self.source {
+            Source::Lane { space } if self.has_gets => Some(space),
+            _ => None,
+        }
+    }
+}
