@@ -4,10 +4,9 @@ use super::form::{Content, EDITS_MAX, Form, Source, Work, next_form};
 use super::{Queued, Values};
 use crate::Session;
 use crate::error::BatchError;
-use flotilla_commands::{CallRequest, Parsed};
+use flotilla_commands::{CallRequest, Invocation, Parsed};
 use flotilla_executor::fetch_limit;
 use flotilla_types::{Check, IdMap, Key, Operation, ShardId};
-use std::borrow::Cow;
 
 /// A command, or the commands of a `MULTI`.
 pub(crate) struct Part<'a> {
@@ -23,13 +22,15 @@ pub(super) struct Batch<'a> {
     /// At least one.
     pub(super) parts: &'a [Part<'a>],
     pub(super) watches: &'a [Check],
+    /// A call of the connection, without commands.
+    pub(super) empty_call: &'a CallRequest,
     pub(super) session: &'a Session<'a>,
 }
 
 impl Batch<'_> {
-    /// An owned `call` has the commands already. A borrowed one is empty, and gets copies of them
-    /// when it is needed, because the caller may run them again.
-    pub(super) async fn run(&self, work: &Work, mut call: Cow<'_, CallRequest>) -> Values {
+    /// `taken` has the words for a call, if the caller has given them away. Otherwise a call gets
+    /// copies, because the caller may run the commands again.
+    pub(super) async fn run(&self, work: &Work, mut taken: Option<Vec<Invocation>>) -> Values {
         let mut form = next_form(work, None);
         loop {
             let result = match form {
@@ -40,13 +41,9 @@ impl Batch<'_> {
                 }
                 Form::FullTransaction => Box::pin(self.run_as_full_transaction()).await,
                 Form::Call { has_lost, has_units } => {
-                    if let Cow::Borrowed(_) = call {
-                        call.to_mut().commands = self.copy_words();
-                    }
-                    let call = call.to_mut();
-                    call.hints.has_lost = has_lost;
-                    call.units = if has_units { self.units() } else { Vec::new() };
-                    Box::pin(self.run_as_call(call, work.source)).await
+                    let commands = taken.take().unwrap_or_else(|| self.copy_words(work.source));
+                    let units = if has_units { self.units() } else { Vec::new() };
+                    Box::pin(self.run_as_call(commands, units, has_lost, work.source)).await
                 }
                 Form::Divide => return Err(BatchError::Postponed),
                 Form::Fail => unreachable!("only a failed form leads to it"),
@@ -66,7 +63,7 @@ impl Batch<'_> {
     }
 
     fn operations(&self) -> impl Iterator<Item = &Operation> + Clone {
-        self.commands().flat_map(|queued| queued.parsed.operations())
+        self.parts.iter().flat_map(|part| part.commands).flat_map(|one| one.parsed.operations())
     }
 
     fn keys(&self) -> impl Iterator<Item = &Key> {
@@ -75,11 +72,13 @@ impl Batch<'_> {
 
     pub(super) fn content(&self) -> Content {
         let mut content = Content::Plans;
-        for queued in self.commands() {
-            match queued.parsed {
-                Parsed::NeedsExecutor => return Content::NeedsExecutor,
-                Parsed::SetIfAbsent(_) => content = Content::SetIfAbsent,
-                _ => {}
+        for part in self.parts {
+            for queued in part.commands {
+                match queued.parsed {
+                    Parsed::NeedsExecutor => return Content::NeedsExecutor,
+                    Parsed::SetIfAbsent(_) => content = Content::SetIfAbsent,
+                    _ => {}
+                }
             }
         }
         content
@@ -105,8 +104,17 @@ impl Batch<'_> {
 
     fn add_facts_of_plans(&self, work: &mut Work) {
         let service = self.session.service;
-        work.has_many_edits = work.is_joined && self.has_many_edits();
-        work.has_gets = self.operations().any(Operation::is_get);
+        let mut edits = 0;
+        for part in self.parts {
+            for queued in part.commands {
+                for operation in queued.parsed.operations() {
+                    work.operations += 1;
+                    work.has_gets |= operation.is_get();
+                    edits += usize::from(is_edit(operation));
+                }
+            }
+        }
+        work.has_many_edits = work.is_joined && edits > EDITS_MAX && self.has_many_edits();
         if work.has_gets {
             let commands = self.commands().map(|queued| queued.command);
             let keys = self.operations().map(Operation::key);
@@ -116,13 +124,11 @@ impl Batch<'_> {
         let may_span = shard.is_none() || self.parts.iter().any(|part| part.shard != shard);
         // For a write, only the keys that can give it a home count.
         work.spans_shards = may_span && (!work.writes || service.spans_shards(self.keys()));
-        if !work.spans_shards {
-            return;
-        }
-        work.has_home = work.writes && service.home_of(self.keys()).is_some();
-        work.operations = self.commands().map(|queued| queued.parsed.operations().len()).sum();
-        if work.writes && !work.is_joined {
-            work.bytes = self.operations().map(Operation::data_bytes).sum();
+        if work.spans_shards && work.writes {
+            work.has_home = service.home_of(self.keys()).is_some();
+            if !work.is_joined {
+                work.bytes = self.operations().map(Operation::data_bytes).sum();
+            }
         }
     }
 
@@ -131,17 +137,15 @@ impl Batch<'_> {
     }
 
     fn has_many_edits(&self) -> bool {
-        let edits = || {
-            self.operations().filter_map(Operation::mutation).filter(|one| one.as_edit().is_some())
-        };
-        if edits().count() <= EDITS_MAX {
-            return false;
-        }
         let slots = self.session.service.node.slots();
         let mut counts: IdMap<_, usize> = IdMap::new();
-        for edit in edits() {
-            *counts.entry(slots.shard_of(&edit.key)).or_default() += 1;
+        for edit in self.operations().filter(|operation| is_edit(operation)) {
+            *counts.entry(slots.shard_of(edit.key())).or_default() += 1;
         }
         counts.values().any(|count| *count > EDITS_MAX)
     }
+}
+
+fn is_edit(operation: &Operation) -> bool {
+    operation.mutation().is_some_and(|mutation| mutation.as_edit().is_some())
 }

@@ -24,8 +24,16 @@ impl Part<'_> {
 }
 
 impl Batch<'_> {
-    pub(super) async fn run_as_call(&self, call: &mut CallRequest, source: Source) -> Values {
-        self.set_watches(call);
+    pub(super) async fn run_as_call(
+        &self,
+        commands: Vec<Invocation>,
+        units: Vec<u32>,
+        has_lost: bool,
+        source: Source,
+    ) -> Values {
+        let call = &mut CallRequest { commands, units, ..self.empty_call.clone() };
+        call.hints.has_lost = has_lost;
+        self.add_watches(call);
         let origin = if self.has_transaction() { Origin::Multi } else { Origin::Pipeline };
         let space = if let Source::Lane { space } = source { Some(space as usize) } else { None };
         let mut values = calls::run(call, origin, space, self.session).await?;
@@ -41,15 +49,14 @@ impl Batch<'_> {
         self.parts.iter().flat_map(|part| part.commands).filter(|queued| queued.is_in_call())
     }
 
-    pub(super) fn copy_words(&self) -> Vec<Invocation> {
+    pub(super) fn copy_words(&self, source: Source) -> Vec<Invocation> {
+        assert!(source != Source::LoneMulti, "its words are taken, so it has only one call");
         let copy =
             |queued: &Queued| Invocation { command: queued.command, words: queued.words.clone() };
         self.commands().map(copy).collect()
     }
 
-    fn set_watches(&self, call: &mut CallRequest) {
-        call.watched.clear();
-        call.absent_since.clear();
+    fn add_watches(&self, call: &mut CallRequest) {
         for Check { key, expected } in self.watches {
             let version = if let Expected::Version(at) = expected { Some(*at) } else { None };
             if let Expected::AbsentSince(version) = expected {

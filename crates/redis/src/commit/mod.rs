@@ -30,7 +30,6 @@ use flotilla_api::redis::Value;
 use flotilla_commands::{CallRequest, Command, Flags, Invocation, Parsed, Plan};
 use flotilla_types::{Check, Transaction};
 use form::{Content, Form, Source, Work, next_form};
-use std::borrow::Cow;
 
 /// A value for each command with keys.
 pub(crate) type Values = Result<Vec<Value>, BatchError>;
@@ -135,9 +134,9 @@ pub(crate) async fn run_parts(
     session: &Session<'_>,
 ) -> Values {
     let source = space.map_or(Source::WholeStep, |bytes| Source::Lane { space: bytes as u32 });
-    let batch = Batch { parts, watches: &[], session };
+    let batch = Batch { parts, watches: &[], empty_call, session };
     let work = batch.work(source, batch.content());
-    batch.run(&work, Cow::Borrowed(empty_call)).await
+    batch.run(&work, None).await
 }
 
 /// Returns the commands, with a reply in place of each one with keys.
@@ -146,10 +145,11 @@ pub(crate) async fn run_lone_multi(
     session: &mut Session<'_>,
 ) -> Result<Vec<Parsed>, BatchError> {
     let LoneMulti { mut commands, watches, needs_executor, operations, bytes } = multi;
-    let call = session.call_of(call::take_words(&mut commands));
+    let empty_call = &session.call_of(Vec::new());
+    let words = call::take_words(&mut commands);
     let writes = commands.iter().any(|queued| queued.has_keys() && queued.writes());
     let parts = [Part { commands: &commands, shard: None, writes, is_transaction: true }];
-    let batch = Batch { parts: &parts, watches: &watches, session };
+    let batch = Batch { parts: &parts, watches: &watches, empty_call, session };
     let content = if needs_executor { Content::NeedsExecutor } else { batch.content() };
     let work = Work {
         is_one_unit: needs_executor,
@@ -157,7 +157,7 @@ pub(crate) async fn run_lone_multi(
         bytes,
         ..batch.work(Source::LoneMulti, content)
     };
-    let mut values = batch.run(&work, Cow::Owned(call)).await?.into_iter();
+    let mut values = batch.run(&work, Some(words)).await?.into_iter();
     let with_reply = |queued: Queued| {
         if queued.has_keys() {
             Parsed::Reply(values.next().expect("each command has a reply"))

@@ -1,7 +1,7 @@
 //! Sends a batch as operations on strings, and divides their results among its commands.
 
-use super::Values;
 use super::batch::Batch;
+use super::{Queued, Values};
 use crate::error::BatchError;
 use flotilla_api::redis::Value;
 use flotilla_commands::Parsed;
@@ -38,8 +38,10 @@ impl Batch<'_> {
 
     fn copy_operations(&self) -> Vec<Operation> {
         let mut operations = Vec::with_capacity(self.parts.len());
-        for queued in self.commands() {
-            operations.extend_from_slice(queued.parsed.operations());
+        for part in self.parts {
+            for queued in part.commands {
+                operations.extend_from_slice(queued.parsed.operations());
+            }
         }
         operations
     }
@@ -53,16 +55,22 @@ impl Batch<'_> {
         if !result.succeeded {
             return Err(BatchError::WatchFailed);
         }
-        let mut rest = &result.results[..];
+        let mut start = 0;
         let mut values = Vec::with_capacity(self.parts.len());
-        for parsed in self.commands().map(|queued| &queued.parsed) {
-            let count = if has_run(parsed) { parsed.operations().len() } else { 0 };
-            let own = rest.split_off(..count).expect("each operation has a result");
-            values.push(match parsed {
-                Parsed::Keys(plan) => self.session.service.reply(plan.shape.clone(), own),
-                Parsed::SetIfAbsent(_) => Value::Integer(i64::from(count > 0)),
-                _ => unreachable!("only an executor runs the other commands"),
-            });
+        for part in self.parts {
+            for Queued { parsed, .. } in part.commands {
+                let end = start + if has_run(parsed) { parsed.operations().len() } else { 0 };
+                match parsed {
+                    Parsed::Keys(plan) => {
+                        let own = &result.results[start..end];
+                        values.push(self.session.service.reply(plan.shape.clone(), own));
+                    }
+                    Parsed::SetIfAbsent(_) => values.push(Value::Integer(i64::from(end > start))),
+                    Parsed::NeedsExecutor => unreachable!("only a call runs this command"),
+                    _ => {}
+                }
+                start = end;
+            }
         }
         Ok(values)
     }
