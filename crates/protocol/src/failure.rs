@@ -258,14 +258,56 @@ impl Failure {
 mod tests {
     use super::*;
 
+    /// Released nodes compare these sentences. Never change one.
+    const SENTENCES: [(Cause, &str); 14] = [
+        (
+            Cause::UnreadReplies,
+            "clients of this node have too many unread bytes of replies: try again shortly",
+        ),
+        (
+            Cause::FullLink,
+            "a link between two nodes has too many unread bytes of replies: try again shortly",
+        ),
+        (Cause::WrongReply, "the node answered a different request: this is a bug"),
+        (Cause::Unsent, "the link to the shard's leader is down or full: try again"),
+        (Cause::ReplyNotKept, "the write was applied, but its large reply was lost"),
+        (Cause::ResultForgotten, "the reply was lost, and the shard no longer has the result"),
+        (Cause::ClientLeft, "the client closed its connection while the command was waiting"),
+        (Cause::VotesLost, "the transaction has ended, but its results were lost"),
+        (
+            Cause::FullExecutor,
+            "other calls use all memory for calls at the key's leader, so nothing was \
+             applied: try again, or raise --memory-bytes",
+        ),
+        (
+            Cause::FullSessions,
+            "the shard's leader keeps too many large replies: try again shortly, or raise \
+             --memory-bytes",
+        ),
+        (Cause::ArrivedLate, "the link to the shard's leader has stalled: try again"),
+        (Cause::KeysInUse, "other requests use the same keys: try again"),
+        (Cause::Displaced, "an older request has taken the keys: try again"),
+        (Cause::ReadsTime, "a call that reads the time must run at its first key: try again"),
+    ];
+    const INTERRUPTED: &str = "the command was interrupted, and has changed nothing";
+    const SLOWED: &str = "writes to database 0 wait for something else";
+
+    fn received(reason: FailureReason, detail: &str) -> Failure {
+        let bytes = borsh::to_vec(&(reason, Outcome::NotApplied, detail)).unwrap();
+        borsh::from_slice(&bytes).unwrap()
+    }
+
     #[test]
-    fn causes_are_decoded_from_the_texts_of_earlier_releases() {
-        let cause_of = |subject: &str| {
-            let detail = format!("{subject} too many unread bytes of replies: try again shortly");
-            Failure::not_applied(FailureReason::Overloaded, detail).cause()
-        };
-        assert_eq!(cause_of("clients of this node have"), Some(Cause::UnreadReplies));
-        assert_eq!(cause_of("a link between two nodes has"), Some(Cause::FullLink));
-        assert_eq!(cause_of("a queue has"), None);
+    fn causes_keep_their_sentences() {
+        for (cause, sentence) in SENTENCES {
+            assert_eq!(cause.detail(), sentence);
+            assert_eq!(received(FailureReason::Timeout, sentence).cause(), Some(cause));
+        }
+        assert_eq!(received(FailureReason::Timeout, INTERRUPTED), Failure::interrupted());
+        assert!(received(FailureReason::Overloaded, SLOWED).is_of_slowed_cache());
+        let slowed = Failure::cache_is_slowed(Space::DEFAULT, None);
+        assert!(slowed.detail.starts_with("writes to database "));
+        let similar = "other requests wait for the same keys: try again";
+        assert_eq!(received(FailureReason::Locked, similar).cause(), None);
     }
 }
