@@ -118,7 +118,7 @@ impl<T> Future for PendingResult<T> {
         };
         // A node that drops a large reply does not know whether its request was a read.
         let outcome = if self.may_write { failure.outcome } else { Outcome::NotApplied };
-        Poll::Ready(Err(Failure { outcome, ..failure }))
+        Poll::Ready(Err(failure.with_outcome(outcome)))
     }
 }
 

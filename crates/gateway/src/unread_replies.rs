@@ -133,7 +133,7 @@ impl UnreadReplies {
             Reply::Called(body) if body.len() > LARGE_CALL_BYTES && self.is_far_beyond_share() => {
                 let outcome =
                     if has_written(&body) { Outcome::Unknown } else { Outcome::NotApplied };
-                Reply::Failed(Failure { outcome, ..Failure::too_many_unread() })
+                Reply::Failed(Failure::too_many_unread().with_outcome(outcome))
             }
             Reply::Called(body) if body.len() > SMALL_BYTES_MAX => {
                 Reply::Called(self.reads.charge(body.len()).attach(body))
@@ -270,7 +270,7 @@ mod tests {
         let add = |length: usize| unread.add_reply(reply_of_write(length));
         let held = [add(CALL_EXCESS_BYTES_MAX), add(200_000), add(LARGE_CALL_BYTES)];
         assert!(held.iter().all(|reply| matches!(reply, Reply::Called(_))));
-        let unknown = Failure { outcome: Outcome::Unknown, ..Failure::too_many_unread() };
+        let unknown = Failure::too_many_unread().with_outcome(Outcome::Unknown);
         assert_eq!(add(200_000), Reply::Failed(unknown));
         drop(held);
         assert!(matches!(add(200_000), Reply::Called(_)));

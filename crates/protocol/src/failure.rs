@@ -1,19 +1,19 @@
 //! Why a request failed, and whether it may have had an effect.
 
 use crate::databases::WaitCause;
+use borsh::io;
 use borsh::{BorshDeserialize, BorshSerialize};
 use flotilla_types::{GroupId, NodeId, Outcome, Space};
 
-/// Begins the detail of [`Failure::cache_is_slowed`]. Between nodes, only this text identifies it.
-const SLOWED_CACHE: &str = "writes to database ";
-
-#[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
     pub reason: FailureReason,
     /// Whether the write can have happened; [`Outcome::NotApplied`] for requests that do not write.
     pub outcome: Outcome,
     /// One line for the user: the failure and the next step.
     pub detail: String,
+    /// Private, so that it is set only together with its sentence.
+    cause: Option<Cause>,
 }
 
 /// Each reason has its own error code and HTTP status.
@@ -77,10 +77,14 @@ pub enum Cause {
     Displaced,
     /// A call that reads the time must run at the leader of its first key.
     ReadsTime,
+    /// Its attempt was cancelled, and its node sends no further one.
+    Interrupted,
+    /// A write to a cache has waited in vain.
+    SlowedCache,
 }
 
 impl Cause {
-    const ALL: [Cause; 14] = [
+    const ALL: [Cause; 16] = [
         Cause::UnreadReplies,
         Cause::FullLink,
         Cause::WrongReply,
@@ -95,10 +99,13 @@ impl Cause {
         Cause::KeysInUse,
         Cause::Displaced,
         Cause::ReadsTime,
+        Cause::Interrupted,
+        Cause::SlowedCache,
     ];
 
-    /// Between nodes, only this text carries the cause. So it is part of the link format.
-    pub fn detail(self) -> &'static str {
+    /// Between nodes, only this text carries the cause. So it is part of the link format
+    /// (docs/internals/formats.md, "Causes of failures").
+    fn detail(self) -> &'static str {
         match self {
             Cause::UnreadReplies => {
                 "clients of this node have too many unread bytes of replies: try again shortly"
@@ -124,13 +131,62 @@ impl Cause {
             Cause::ResultForgotten => "the reply was lost, and the shard no longer has the result",
             Cause::VotesLost => "the transaction has ended, but its results were lost",
             Cause::ClientLeft => "the client closed its connection while the command was waiting",
+            Cause::Interrupted => "the command was interrupted, and has changed nothing",
+            // Only the beginning.
+            Cause::SlowedCache => "writes to database ",
         }
+    }
+
+    /// With any other reason, the same sentence has no cause.
+    fn is_possible_with(self, reason: FailureReason) -> bool {
+        match self {
+            Cause::Interrupted => reason == FailureReason::Timeout,
+            Cause::SlowedCache => reason == FailureReason::Overloaded,
+            _ => true,
+        }
+    }
+
+    /// The cause of a failure from another node. Nothing else reads the text of a failure.
+    fn of_received(reason: FailureReason, detail: &str) -> Option<Cause> {
+        let has_sentence = |cause: &Cause| match cause {
+            Cause::SlowedCache => detail.starts_with(cause.detail()),
+            _ => detail == cause.detail(),
+        };
+        Cause::ALL.into_iter().find(has_sentence).filter(|cause| cause.is_possible_with(reason))
+    }
+}
+
+impl BorshSerialize for Failure {
+    fn serialize<W: io::Write>(&self, out: &mut W) -> io::Result<()> {
+        (self.reason, self.outcome, &self.detail).serialize(out)
+    }
+}
+
+impl BorshDeserialize for Failure {
+    fn deserialize_reader<R: io::Read>(input: &mut R) -> io::Result<Failure> {
+        let (reason, outcome, detail): (_, _, String) =
+            BorshDeserialize::deserialize_reader(input)?;
+        Ok(Failure { reason, outcome, cause: Cause::of_received(reason, &detail), detail })
     }
 }
 
 impl Failure {
+    fn caused_by(cause: Cause, reason: FailureReason) -> Failure {
+        Failure { cause: Some(cause), ..Failure::not_applied(reason, cause.detail()) }
+    }
+
     pub fn cause(&self) -> Option<Cause> {
-        Cause::ALL.into_iter().find(|cause| self.detail == cause.detail())
+        self.cause
+    }
+
+    pub fn with_outcome(self, outcome: Outcome) -> Failure {
+        Failure { outcome, ..self }
+    }
+
+    /// For a request that may have taken effect in an earlier attempt. It must not invite a retry.
+    pub fn into_timeout(self) -> Failure {
+        let cause = self.cause.filter(|cause| cause.is_possible_with(FailureReason::Timeout));
+        Failure { cause, ..Failure::unknown(FailureReason::Timeout, self.detail) }
     }
 
     /// Whether a node had no memory for the reply. A read can be repeated.
@@ -139,7 +195,7 @@ impl Failure {
     }
 
     pub fn is_of_slowed_cache(&self) -> bool {
-        self.reason == FailureReason::Overloaded && self.detail.starts_with(SLOWED_CACHE)
+        self.cause == Some(Cause::SlowedCache)
     }
 
     pub fn is_moved(&self) -> bool {
@@ -147,54 +203,60 @@ impl Failure {
     }
 
     pub fn too_many_unread() -> Failure {
-        Failure::not_applied(FailureReason::Overloaded, Cause::UnreadReplies.detail())
+        Failure::caused_by(Cause::UnreadReplies, FailureReason::Overloaded)
     }
 
     pub fn link_is_full() -> Failure {
-        Failure::not_applied(FailureReason::Overloaded, Cause::FullLink.detail())
+        Failure::caused_by(Cause::FullLink, FailureReason::Overloaded)
     }
 
     pub fn executor_is_full() -> Failure {
-        Failure::not_applied(FailureReason::Overloaded, Cause::FullExecutor.detail())
+        Failure::caused_by(Cause::FullExecutor, FailureReason::Overloaded)
     }
 
-    /// A write to a cache has waited in vain.
+    pub fn sessions_are_full() -> Failure {
+        Failure::caused_by(Cause::FullSessions, FailureReason::Overloaded)
+    }
+
     pub fn cache_is_slowed(database: Space, cause: Option<WaitCause>) -> Failure {
         let detail = format!(
-            "{SLOWED_CACHE}{} wait for {}: try again, or see `flotilla db list`",
+            "{}{} wait for {}: try again, or see `flotilla db list`",
+            Cause::SlowedCache.detail(),
             database.number(),
             cause.map_or("space or for a backup", WaitCause::describe)
         );
-        Failure::not_applied(FailureReason::Overloaded, detail)
+        Failure { detail, ..Failure::caused_by(Cause::SlowedCache, FailureReason::Overloaded) }
     }
 
     pub fn unsent() -> Failure {
-        Failure::not_applied(FailureReason::Overloaded, Cause::Unsent.detail())
+        Failure::caused_by(Cause::Unsent, FailureReason::Overloaded)
     }
 
     pub fn arrived_late() -> Failure {
-        Failure::not_applied(FailureReason::Overloaded, Cause::ArrivedLate.detail())
+        Failure::caused_by(Cause::ArrivedLate, FailureReason::Overloaded)
     }
 
     pub fn reply_not_kept() -> Failure {
-        Failure::unknown(FailureReason::Timeout, Cause::ReplyNotKept.detail())
+        Failure::caused_by(Cause::ReplyNotKept, FailureReason::Timeout)
+            .with_outcome(Outcome::Unknown)
     }
 
     pub fn result_forgotten() -> Failure {
-        Failure::unknown(FailureReason::Timeout, Cause::ResultForgotten.detail())
+        Failure::caused_by(Cause::ResultForgotten, FailureReason::Timeout)
+            .with_outcome(Outcome::Unknown)
     }
 
     pub fn votes_lost() -> Failure {
-        Failure::unknown(FailureReason::Timeout, Cause::VotesLost.detail())
+        Failure::caused_by(Cause::VotesLost, FailureReason::Timeout).with_outcome(Outcome::Unknown)
     }
 
     pub fn client_left() -> Failure {
-        Failure::not_applied(FailureReason::Forbidden, Cause::ClientLeft.detail())
+        Failure::caused_by(Cause::ClientLeft, FailureReason::Forbidden)
     }
 
     /// Its sender can repeat it in another way.
     pub fn busy(cause: Cause) -> Failure {
-        Failure::not_applied(FailureReason::Locked, cause.detail())
+        Failure::caused_by(cause, FailureReason::Locked)
     }
 
     /// A change of the leader has left the outcome of a write open.
@@ -204,20 +266,29 @@ impl Failure {
     }
 
     pub fn interrupted() -> Failure {
-        let detail = "the command was interrupted, and has changed nothing";
-        Failure::not_applied(FailureReason::Timeout, detail)
+        Failure::caused_by(Cause::Interrupted, FailureReason::Timeout)
+    }
+
+    /// It borrows the sentence of [`Failure::interrupted`], but not its cause.
+    pub fn ticket_refused(node: NodeId, done: u64) -> Failure {
+        let reason = FailureReason::TicketRefused { node, done };
+        Failure::not_applied(reason, Cause::Interrupted.detail())
     }
 
     /// It borrows a reason that all releases know, and that neither invites a retry nor reports
     /// damage.
     pub fn wrong_reply(outcome: Outcome) -> Failure {
-        let detail = Cause::WrongReply.detail().to_owned();
-        Failure { reason: FailureReason::Forbidden, outcome, detail }
+        Failure::caused_by(Cause::WrongReply, FailureReason::Forbidden).with_outcome(outcome)
+    }
+
+    /// A failure without a cause.
+    pub fn new(reason: FailureReason, outcome: Outcome, detail: impl Into<String>) -> Failure {
+        Failure { reason, outcome, detail: detail.into(), cause: None }
     }
 
     /// The request had no effect.
     pub fn not_applied(reason: FailureReason, detail: impl Into<String>) -> Failure {
-        Failure { reason, outcome: Outcome::NotApplied, detail: detail.into() }
+        Failure::new(reason, Outcome::NotApplied, detail)
     }
 
     pub fn no_leader(group: GroupId) -> Failure {
@@ -250,7 +321,7 @@ impl Failure {
 
     /// The write may have happened.
     pub fn unknown(reason: FailureReason, detail: impl Into<String>) -> Failure {
-        Failure { reason, outcome: Outcome::Unknown, detail: detail.into() }
+        Failure::new(reason, Outcome::Unknown, detail)
     }
 }
 
@@ -309,5 +380,26 @@ mod tests {
         assert!(slowed.detail.starts_with("writes to database "));
         let similar = "other requests wait for the same keys: try again";
         assert_eq!(received(FailureReason::Locked, similar).cause(), None);
+        assert_eq!(Cause::ALL.len(), SENTENCES.len() + 2, "each cause is pinned here");
+    }
+
+    #[test]
+    fn failure_has_the_same_cause_at_both_ends_of_a_link() {
+        let slowed = Failure::cache_is_slowed(Space::DEFAULT, None);
+        let special = [
+            (Failure::interrupted(), Some(Cause::Interrupted)),
+            (Failure::ticket_refused(NodeId(1), 2), None),
+            (slowed.clone(), Some(Cause::SlowedCache)),
+            (slowed.into_timeout(), None),
+            (Failure::client_left().into_timeout(), Some(Cause::ClientLeft)),
+        ];
+        let plain = SENTENCES.map(|(cause, _)| (Failure::busy(cause), Some(cause)));
+        for (failure, cause) in special.into_iter().chain(plain) {
+            assert_eq!(failure.cause(), cause);
+            let bytes = borsh::to_vec(&failure).unwrap();
+            let fields = (failure.reason, failure.outcome, &failure.detail);
+            assert_eq!(bytes, borsh::to_vec(&fields).unwrap());
+            assert_eq!(borsh::from_slice::<Failure>(&bytes).unwrap(), failure);
+        }
     }
 }

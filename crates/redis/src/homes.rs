@@ -107,7 +107,7 @@ impl Service {
             }
             known.time_readers.extend(scripts_of(call));
         } else if let Some(key) = &call.route
-            && *failure == Failure::interrupted()
+            && failure.cause() == Some(Cause::Interrupted)
         {
             let now = self.node.time();
             known.avoided.retain(|_, until| now < *until);

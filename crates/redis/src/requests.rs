@@ -226,7 +226,7 @@ impl Service {
 
     /// Clients repeat commands after `CLUSTERDOWN` and `TRYAGAIN`, so these mean that nothing was
     /// applied.
-    pub fn failure_reply(&self, Failure { reason, outcome, detail }: Failure) -> Value {
+    pub fn failure_reply(&self, Failure { reason, outcome, detail, .. }: Failure) -> Value {
         let code = match reason {
             _ if outcome == Outcome::Unknown => OUTCOME_UNKNOWN,
             FailureReason::NoQuorum

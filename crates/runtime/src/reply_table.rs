@@ -151,7 +151,7 @@ impl ReplyTable {
             );
             let outcome = if is_write { Outcome::Unknown } else { Outcome::NotApplied };
             let detail = "the node did not reply in time".to_owned();
-            let failure = Failure { reason: FailureReason::Timeout, outcome, detail };
+            let failure = Failure::new(FailureReason::Timeout, outcome, detail);
             self.reply(reply_id, Reply::Failed(failure));
         }
     }

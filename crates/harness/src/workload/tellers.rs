@@ -178,10 +178,10 @@ fn reply_of(response: &Response) -> Reply {
             succeeded: body["succeeded"] == true,
             results: results.iter().map(result).collect(),
         }),
-        None => Reply::Failed(Failure {
-            reason: FailureReason::Timeout,
-            outcome: response.outcome().unwrap_or(Outcome::Unknown),
-            detail: String::new(),
-        }),
+        None => Reply::Failed(Failure::new(
+            FailureReason::Timeout,
+            response.outcome().unwrap_or(Outcome::Unknown),
+            "",
+        )),
     }
 }

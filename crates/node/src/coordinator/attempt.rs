@@ -175,7 +175,7 @@ impl Attempt {
                 .unwrap_or(&self.participants[0]);
             let detail = format!("the leader of {} did not answer in time", silent.group);
             let outcome = if self.can_commit() { Outcome::Unknown } else { Outcome::NotApplied };
-            client.fail(Failure { reason: FailureReason::Timeout, outcome, detail }, turn);
+            client.fail(Failure::new(FailureReason::Timeout, outcome, detail), turn);
         }
     }
 

@@ -350,7 +350,7 @@ impl Client {
         if self.is_read_only {
             failure.outcome = Outcome::NotApplied;
         } else if self.may_be_repeated || waits_for_itself {
-            failure = Failure::unknown(FailureReason::Timeout, failure.detail);
+            failure = failure.into_timeout();
         }
         turn.answer(self.waiter.to, Reply::Failed(failure));
     }

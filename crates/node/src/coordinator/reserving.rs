@@ -122,7 +122,7 @@ impl Coordinator {
             client.tell_shards(ShardRead::Release, now, turn);
             client.holds.reservation = None;
             self.key_queue.leave(place);
-            let failure = Failure { outcome: Outcome::NotApplied, ..failure };
+            let failure = failure.with_outcome(Outcome::NotApplied);
             if failure.reason == FailureReason::Overloaded {
                 self.park(client, failure, now, turn);
             } else {

@@ -112,7 +112,7 @@ impl Calls {
             let is_dismissed = || {
                 waiter.ticket.is_none() && waiter.has_given_up() && waiter.dismiss_if_abandoned(cx)
             };
-            let unknown = || Failure { outcome: Outcome::Unknown, ..Failure::client_left() };
+            let unknown = || Failure::client_left().with_outcome(Outcome::Unknown);
             let answer =
                 early_answer(waiter, *has_receipt, cx).or_else(|| is_dismissed().then(unknown));
             let Some(failure) = answer else { return true };
@@ -126,7 +126,7 @@ impl Calls {
             let outcome =
                 if late.waiter.may_write { Outcome::Unknown } else { Outcome::NotApplied };
             let detail = "the command did not end in time".to_owned();
-            let failure = Failure { reason: FailureReason::Timeout, outcome, detail };
+            let failure = Failure::new(FailureReason::Timeout, outcome, detail);
             turn.answer(late.waiter.to, Reply::Failed(failure));
         }
     }

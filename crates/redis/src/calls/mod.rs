@@ -128,7 +128,7 @@ pub(crate) async fn send(
             Some(Remedy::DropRoute) => {
                 if let Err(failure) = &result {
                     service.note_refusal_of_route(request, failure);
-                    request.was_held_up |= *failure == Failure::interrupted();
+                    request.was_held_up |= failure.cause() == Some(Cause::Interrupted);
                 }
                 if node.allows(Feature::Ages) {
                     let overdue = attempts.overdue_at(node.now()).as_millis();

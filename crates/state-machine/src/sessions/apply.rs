@@ -8,7 +8,7 @@ use crate::format::entry::Item;
 use crate::format::entry::Mutations;
 use crate::recoveries_before;
 use flotilla_protocol::call::with_version;
-use flotilla_protocol::request::{Failure, FailureReason, Reply};
+use flotilla_protocol::request::{Failure, Reply};
 use flotilla_protocol::session::{SessionStep, Settled, Settlement};
 use flotilla_protocol::transaction::{ShardReply, ShardWrite};
 use flotilla_storage::store::{StateStore, StoreError};
@@ -59,8 +59,7 @@ impl<S: StateStore> EntryApplier<'_, S> {
             // The key of a call has moved here from the ticket's shard.
             0
         };
-        let reason = FailureReason::TicketRefused { node: ticket.node, done };
-        Some(Reply::Failed(Failure { reason, ..Failure::interrupted() }))
+        Some(Reply::Failed(Failure::ticket_refused(ticket.node, done)))
     }
 
     /// Call this after the writes of the call's commit.

@@ -16,7 +16,7 @@ use crate::shards::replica::table::Replicas;
 use crate::shards::replica::waiting::locks::LOCKS_FULL;
 use crate::turn::Context;
 use entries::WaitingAppend;
-use flotilla_protocol::request::{Cause, Request};
+use flotilla_protocol::request::{Failure, FailureReason, Request};
 use flotilla_protocol::session::KEPT_BYTES_MAX;
 use flotilla_types::{Instant, Transaction};
 use std::collections::VecDeque;
@@ -71,20 +71,20 @@ impl Usage {
         write: &Request,
         replicas: &Replicas,
         cx: &Context,
-    ) -> Option<&'static str> {
+    ) -> Option<Failure> {
         let memory = &cx.config.memory;
         if self.stuck_lock_bytes > memory.waiting_bytes
             && let Some(prepare) = write.prepare()
             && replica.waiting.locks().stuck_bytes_for(prepare, cx.now.instant)
                 > replicas.fair_part(memory.waiting_bytes)
         {
-            return Some(LOCKS_FULL);
+            return Some(Failure::not_applied(FailureReason::Overloaded, LOCKS_FULL));
         }
         if self.session_bytes > memory.session_bytes()
             && replica.applied().session_bytes() > replicas.fair_part(memory.session_bytes())
             && write.transaction().is_some_and(may_keep_values)
         {
-            return Some(Cause::FullSessions.detail());
+            return Some(Failure::sessions_are_full());
         }
         // Only entries remove old records, so a write must pass once it would do that.
         if self.idempotency_bytes > memory.idempotency_bytes
@@ -92,10 +92,11 @@ impl Usage {
             && replica.applied().idempotency().bytes > replicas.fair_part(memory.idempotency_bytes)
             && replica.time(cx) < replica.applied().idempotency().frees_at
         {
-            return Some(
+            return Some(Failure::not_applied(
+                FailureReason::Overloaded,
                 "the shard's leader has no memory for more idempotency keys: try again later, or \
                  raise --memory-bytes",
-            );
+            ));
         }
         None
     }

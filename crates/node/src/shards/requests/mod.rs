@@ -205,11 +205,12 @@ impl Shards {
                 }
             }
             Request::Write(_) | Request::WriteShard(..) => match refusal {
-                Some((reason, detail)) => {
-                    if matches!(reason, FailureReason::DiskFull | FailureReason::Overloaded) {
+                Some(failure) => {
+                    if matches!(failure.reason, FailureReason::DiskFull | FailureReason::Overloaded)
+                    {
                         turn.stats.refused += 1;
                     }
-                    turn.refuse(waiter.to, reason, detail);
+                    turn.answer(waiter.to, Reply::Failed(failure));
                 }
                 None => {
                     let waiter = Waiter { relief: privileges.relief, ..waiter };
@@ -247,7 +248,7 @@ impl Shards {
         request: &Request,
         privileges: Privileges,
         cx: &Context,
-    ) -> Option<(FailureReason, &'static str)> {
+    ) -> Option<Failure> {
         if !request.is_write() {
             return None;
         }
@@ -259,7 +260,7 @@ impl Shards {
         if !(replica.accepts_writes() || aborts || releases_locks) {
             let detail = "the shard's replicas differ or are damaged and no majority agrees, so \
                           writes are refused: see `flotilla cluster status`";
-            return Some((FailureReason::Damaged, detail));
+            return Some(Failure::not_applied(FailureReason::Damaged, detail));
         }
         // Steps that end transactions release locks and memory.
         if request.keys().next().is_none() && !request.copies_rows() {
@@ -269,12 +270,12 @@ impl Shards {
         if !may_wait && request.needs_time() && cx.time() == Timestamp(0) {
             let detail = "the shard's leader has not learned the time since its start: start the \
                           nodes that are down, or correct the clocks";
-            return Some((FailureReason::NoQuorum, detail));
+            return Some(Failure::not_applied(FailureReason::NoQuorum, detail));
         }
         if self.is_store_stuck(cx) {
             let detail = "the store of the shard's leader is damaged and accepts no writes: see \
                           `flotilla cluster status`";
-            return Some((FailureReason::Damaged, detail));
+            return Some(Failure::not_applied(FailureReason::Damaged, detail));
         }
         let lacks_room = if privileges.relief == Relief::Removal {
             self.disk.is_reserve_spent()
@@ -282,10 +283,9 @@ impl Shards {
             self.disk.is_low()
         };
         if self.disk.is_log_full() || (lacks_room && request.needs_room()) {
-            return Some((FailureReason::DiskFull, DISK_FULL));
+            return Some(Failure::not_applied(FailureReason::DiskFull, DISK_FULL));
         }
-        let detail = self.usage.lack_of_memory(replica, request, &self.replicas, cx)?;
-        Some((FailureReason::Overloaded, detail))
+        self.usage.lack_of_memory(replica, request, &self.replicas, cx)
     }
 
     /// Answers clients whose time ran out.
