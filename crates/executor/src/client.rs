@@ -6,6 +6,7 @@ use flotilla_commands::{CallReply, CallRequest};
 use flotilla_gateway::{Gateway, TypedRequest, requests};
 use flotilla_protocol::call::RoutedCall;
 use flotilla_protocol::request::{Failure, FailureReason};
+use flotilla_protocol::terms::Terms;
 use flotilla_types::Key;
 use std::borrow::Borrow;
 use std::time::Duration;
@@ -30,23 +31,24 @@ pub fn call_within(
 ) -> impl Future<Output = Result<CallReply, Failure>> + use<> {
     let has_reader = request.reply_space != Some(CallRequest::NO_READER);
     let may_take_items = has_reader && request.may_take_items();
-    let body = requests::call(RoutedCall { may_take_items, ..routed(request) }).send(node, timeout);
+    let body = routed(request, may_take_items).send(node, timeout);
     async move { reply_of(body.await?) }
 }
 
 pub fn request_of(request: &CallRequest) -> TypedRequest<Bytes> {
-    requests::call(routed(request))
+    routed(request, false)
 }
 
-fn routed(request: &CallRequest) -> RoutedCall {
+fn routed(request: &CallRequest, may_take_items: bool) -> TypedRequest<Bytes> {
     let call = RoutedCall::new(request.routing_key(), !request.is_read_only(), request.encode());
     let ticket_key = if request.is_guest() { request.ticket_key() } else { None };
-    RoutedCall {
+    requests::call(call).with_terms(Terms {
+        may_take_items,
         ticket_key,
         was_held_up: request.was_held_up,
         has_receipt: request.receipt.is_some(),
-        ..call
-    }
+        ..Terms::default()
+    })
 }
 
 pub fn timeout_of(node: &dyn Gateway, request: &CallRequest) -> Duration {

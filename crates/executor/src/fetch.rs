@@ -4,9 +4,9 @@ use crate::pools::CallPermit;
 use flotilla_commands::limit_text;
 use flotilla_gateway::requests::{LimitedRows, Row};
 use flotilla_gateway::{Gateway, requests};
-use flotilla_protocol::call::Privileges;
 use flotilla_protocol::request::{Cause, Failure, FailureReason};
 use flotilla_protocol::scan::{PageFill, ScanPage, ScanRequest};
+use flotilla_protocol::terms::Terms;
 use flotilla_types::{
     Feature, IdMap, Instant, Key, KeyRange, Operation, OperationResult, ShardId, Stored,
     Transaction,
@@ -75,11 +75,11 @@ pub(crate) async fn rows_at_once(
     keys: &[Key],
     deadline: Instant,
 ) -> Result<Vec<Option<Stored>>, Failure> {
-    read_with(Privileges::default(), node, keys, deadline).await
+    read_with(Terms::default(), node, keys, deadline).await
 }
 
 pub(crate) async fn read_with(
-    privileges: Privileges,
+    terms: Terms,
     node: &dyn Gateway,
     keys: &[Key],
     deadline: Instant,
@@ -88,8 +88,8 @@ pub(crate) async fn read_with(
         return Ok(Vec::new());
     }
     let gets = keys.iter().cloned().map(Operation::Get).collect();
-    let gets = if keys.len() > 1 || privileges.value_bytes_max.is_some() {
-        requests::transact(Transaction::of(gets)).with_privileges(privileges)
+    let gets = if keys.len() > 1 || terms.value_bytes_max.is_some() {
+        requests::transact(Transaction::of(gets)).with_terms(terms)
     } else {
         requests::run(gets)
     };
@@ -131,7 +131,7 @@ pub(crate) async fn chosen_rows(
         }
         permit.resize(held_bytes + fetched.bytes)?;
         // A read that reserves its keys could wait for the reservation of its own call.
-        match read_with(Privileges::TRY, node, part, deadline).await {
+        match read_with(Terms::of_try(), node, part, deadline).await {
             Ok(rows) => {
                 for (key, stored) in part.iter().zip(rows) {
                     if is_needed(key, stored.as_ref()) {

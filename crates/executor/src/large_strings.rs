@@ -8,8 +8,8 @@ use crate::read::HELD_BYTES_MAX;
 use flotilla_commands::{Command, Flags, LocalStore};
 use flotilla_gateway::requests::Row;
 use flotilla_gateway::{Gateway, requests};
-use flotilla_protocol::call::Privileges;
 use flotilla_protocol::request::Failure;
+use flotilla_protocol::terms::Terms;
 use flotilla_types::{Feature, Instant, Key, Operation, OperationResult, Stored, Transaction};
 
 const FETCHED_BYTES_MIN: u32 = 40 << 10;
@@ -58,7 +58,7 @@ pub(crate) async fn confirmed_copies(
     deadline: Instant,
 ) -> Result<Option<Vec<Option<Stored>>>, Failure> {
     let heads = Transaction::of(keys.iter().cloned().map(Operation::Head).collect());
-    let heads = requests::transact(heads).with_privileges(Privileges::TRY);
+    let heads = requests::transact(heads).with_terms(Terms::of_try());
     let heads = heads.send(node, deadline - node.now()).await?.results;
     let mut rows = Vec::with_capacity(keys.len());
     let mut held_bytes = 0;

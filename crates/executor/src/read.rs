@@ -15,8 +15,8 @@ use flotilla_commands::{
 };
 use flotilla_gateway::requests::Row;
 use flotilla_gateway::{Gateway, requests};
-use flotilla_protocol::call::Privileges;
 use flotilla_protocol::request::{Cause, Failure, FailureReason};
+use flotilla_protocol::terms::Terms;
 use flotilla_types::{Instant, Key, Stored};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -76,8 +76,8 @@ pub async fn read(
         Box::pin(large_strings::confirmed_copies(node, &keys, deadline)).await
     } else {
         let value_bytes_max = limit.or(request.reply_space.filter(|_| keys.len() > 1));
-        let privileges = Privileges { value_bytes_max, ..Privileges::TRY };
-        fetch::read_with(privileges, node, &keys, deadline).await.map(Some)
+        let terms = Terms { value_bytes_max, ..Terms::of_try() };
+        fetch::read_with(terms, node, &keys, deadline).await.map(Some)
     };
     let heads = match found {
         Ok(Some(heads)) => heads,

@@ -7,11 +7,10 @@ use crate::fetch::{Fetched, by_shard};
 use flotilla_gateway::requests::LimitedRows;
 use flotilla_gateway::{Gateway, Pending, on_behalf_of, requests};
 use flotilla_protocol::age::Age;
-use flotilla_protocol::call::{
-    Privileges, RENEWAL_INTERVAL, RENEWED_TIME_MAX, RESERVATION_TIME, ReservationId,
-};
+use flotilla_protocol::call::{RENEWAL_INTERVAL, RENEWED_TIME_MAX, RESERVATION_TIME};
 use flotilla_protocol::home::{Home, HomeOfKeys, KeyHash};
 use flotilla_protocol::request::{Cause, Failure, FailureReason, LARGE_REQUEST_BYTES};
+use flotilla_protocol::terms::{ReservationId, Terms};
 use flotilla_types::{
     Feature, IdMap, IdSet, Instant, Key, ShardId, Transaction, TransactionResult, planted_bug,
 };
@@ -173,16 +172,16 @@ impl Reservation {
     pub(crate) fn commit(
         mut self,
         transaction: Transaction,
-        privileges: Privileges,
+        terms: Terms,
         timeout: Duration,
     ) -> Pending<Result<TransactionResult, Failure>> {
         let slots = self.node.slots();
         let mut used = IdSet::from_iter(transaction.keys().map(|key| slots.shard_of(key)));
-        let mut privileges = Privileges { reservation: Some(self.id), ..privileges };
+        let mut terms = Terms { reservation: Some(self.id), ..terms };
         let is_write = !transaction.is_read_only();
         let logged = if is_write { used.clone() } else { IdSet::new() };
         planted_bug!(self.node, CommitWaitsWithReservation, {
-            privileges.is_try = false;
+            terms.is_try = false;
             used.extend(self.shards.keys().copied());
         });
         self.release_unless(|shard| used.contains(shard));
@@ -190,7 +189,7 @@ impl Reservation {
         if is_write && transaction.memory_bytes() <= LARGE_REQUEST_BYTES {
             self.renewed_until.set(Instant::ZERO);
         }
-        let request = requests::transact(transaction).with_privileges(privileges);
+        let request = requests::transact(transaction).with_terms(terms);
         let reply = request.send(&*self.node, timeout);
         Box::pin(async move {
             let reply = reply.await;

@@ -414,6 +414,7 @@ mod tests {
     use crate::block::Sequel;
     use flotilla_gateway::Pending;
     use flotilla_protocol::request::{Reply, Request};
+    use flotilla_protocol::terms::PackedTerms;
     use flotilla_protocol::transaction::{ShardRead, ShardReply};
     use flotilla_protocol::watch::Position;
     use flotilla_types::{
@@ -429,7 +430,7 @@ mod tests {
     }
 
     impl Gateway for Splitting {
-        fn send(&self, request: Request, _: Duration) -> Pending<Reply> {
+        fn send(&self, request: Request, _: PackedTerms, _: Duration) -> Pending<Reply> {
             let (position, restore, is_migrating) =
                 (Position(0), self.restore, self.restore.is_some());
             let Request::ReadShard(_, read) = request else { panic!("the shard must not close") };

@@ -8,6 +8,7 @@ use flotilla_protocol::counts::KeyCount;
 use flotilla_protocol::keyspace::{SlotMap, even_range};
 use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
 use flotilla_protocol::restore::ShardState;
+use flotilla_protocol::terms::PackedTerms;
 use flotilla_protocol::transaction::{ShardRead, ShardReply};
 use flotilla_protocol::watch::{
     ChangeKind, Filter, KeyChange, ListPage, Listed, Mark, Position, Watched,
@@ -74,7 +75,7 @@ impl RolledBack {
 }
 
 impl Gateway for RolledBack {
-    fn send(&self, request: Request, _timeout: Duration) -> Pending<Reply> {
+    fn send(&self, request: Request, _: PackedTerms, _timeout: Duration) -> Pending<Reply> {
         if let Request::Pause(ms) = request {
             self.pause_ms.set(ms);
         }
@@ -239,7 +240,7 @@ struct Silent {
 }
 
 impl Gateway for Silent {
-    fn send(&self, request: Request, _timeout: Duration) -> Pending<Reply> {
+    fn send(&self, request: Request, _: PackedTerms, _timeout: Duration) -> Pending<Reply> {
         if let Request::ReadShard(_, read) = request
             && let ShardRead::Watch(watch) = &*read
         {
@@ -331,7 +332,7 @@ impl BusyKey {
 }
 
 impl Gateway for BusyKey {
-    fn send(&self, request: Request, _timeout: Duration) -> Pending<Reply> {
+    fn send(&self, request: Request, _: PackedTerms, _timeout: Duration) -> Pending<Reply> {
         self.writes.set(self.writes.get() + 1);
         Box::pin(ready(match request {
             Request::ReadShard(_, read) => Reply::Shard(self.read(&read)),

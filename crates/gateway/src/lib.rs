@@ -42,6 +42,7 @@ use flotilla_protocol::databases::Limit;
 use flotilla_protocol::keyspace::SlotMap;
 use flotilla_protocol::recipient::Recipient;
 use flotilla_protocol::request::{Formats, Reply, Request};
+use flotilla_protocol::terms::PackedTerms;
 use flotilla_types::{
     ClusterId, EventClasses, Feature, GroupId, Instant, NodeId, PlantedFault, ShardId, Space,
     Timestamp,
@@ -56,7 +57,7 @@ pub type Pending<T> = Pin<Box<dyn Future<Output = T>>>;
 pub trait Gateway {
     /// Sends the request at once, not when the future is polled. A reply always arrives within
     /// `timeout`. Dropping the future does not cancel the request.
-    fn send(&self, request: Request, timeout: Duration) -> Pending<Reply>;
+    fn send(&self, request: Request, terms: PackedTerms, timeout: Duration) -> Pending<Reply>;
     fn sleep_until(&self, instant: Instant) -> Pending<()>;
     fn now(&self) -> Instant;
     /// The cluster's time, as far as this node knows it.
@@ -78,10 +79,11 @@ pub trait Gateway {
     fn send_admitted(
         &self,
         request: Request,
+        terms: PackedTerms,
         permit: RequestPermit,
         timeout: Duration,
     ) -> PendingReply {
-        let reply = self.send(request, timeout);
+        let reply = self.send(request, terms, timeout);
         PendingReply::boxed(Box::pin(async move {
             let _permit = permit;
             reply.await

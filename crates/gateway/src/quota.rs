@@ -5,8 +5,8 @@
 //! a relief if it adds nothing. So only refused writes cost a read.
 
 use crate::{Gateway, Pending, PendingReply, RequestPermit, on_behalf_of, requests};
-use flotilla_protocol::call::{Privileges, Relief};
 use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
+use flotilla_protocol::terms::{PackedTerms, Relief};
 use flotilla_types::{
     Change, Check, Edit, Expected, Feature, Head, Instant, Key, Mutation, Operation,
     OperationResult, Outcome, Pages, Space,
@@ -36,17 +36,11 @@ fn has_quota(node: &dyn Gateway, space: Space) -> bool {
     node.limit_of(space).is_some_and(|limit| !limit.is_cache)
 }
 
-pub(crate) fn with_relief(request: Request, relief: Relief) -> Request {
-    match request {
-        Request::Privileged(own, write) => write.with_privileges(Privileges { relief, ..own }),
-        write => write.with_privileges(Privileges { relief, ..Privileges::default() }),
-    }
-}
-
 /// The first attempt begins at once. All share the timeout and the recipient.
 pub(crate) fn send(
     node: Rc<dyn Gateway>,
     request: Request,
+    mut terms: PackedTerms,
     permit: Option<RequestPermit>,
     timeout: Duration,
 ) -> Pending<Reply> {
@@ -54,11 +48,11 @@ pub(crate) fn send(
     let recipient = node.replace_recipient(None);
     node.replace_recipient(recipient.clone());
     let permit = permit.map(Arc::new);
-    let attempt = move |node: &dyn Gateway, request, timeout| match &permit {
-        Some(permit) => node.send_admitted(request, permit.for_attempt(), timeout),
-        None => PendingReply::boxed(node.send(request, timeout)),
+    let attempt = move |node: &dyn Gateway, request, terms, timeout| match &permit {
+        Some(permit) => node.send_admitted(request, terms, permit.for_attempt(), timeout),
+        None => PendingReply::boxed(node.send(request, terms, timeout)),
     };
-    let first = attempt(&*node, request.clone(), timeout);
+    let first = attempt(&*node, request.clone(), terms.clone(), timeout);
     Box::pin(async move {
         let reply = first.await;
         let Reply::Failed(Failure {
@@ -77,9 +71,9 @@ pub(crate) fn send(
             Err(failure) if request.key().is_some() => return Reply::Failed(failure),
             Err(_) => return reply,
         }
-        let request = with_relief(request, Relief::Drain);
+        terms.change(|terms| terms.relief = Relief::Drain);
         on_behalf_of(&*node, recipient, || {
-            attempt(&*node, request, deadline.saturating_since(node.now()))
+            attempt(&*node, request, terms, deadline.saturating_since(node.now()))
         })
         .await
     })

@@ -3,6 +3,7 @@ use crate::{Admission, AdmissionLimits, Gateway, Pending, requests};
 use flotilla_protocol::keyspace::SlotMap;
 use flotilla_protocol::request::{Cause, Failure, FailureReason, Reply, Request};
 use flotilla_protocol::scan::{PageFill, ScanItem, ScanPage};
+use flotilla_protocol::terms::PackedTerms;
 use flotilla_protocol::transaction::ShardReply;
 use flotilla_types::{
     ClusterId, GroupId, Instant, Key, KeyRange, Mutation, MutationResult, NodeId, Outcome, Pools,
@@ -27,7 +28,7 @@ struct ScriptedNode {
 }
 
 impl Gateway for ScriptedNode {
-    fn send(&self, request: Request, timeout: Duration) -> Pending<Reply> {
+    fn send(&self, request: Request, _: PackedTerms, timeout: Duration) -> Pending<Reply> {
         self.seen.borrow_mut().push((request, timeout));
         Box::pin(ready(self.replies.borrow_mut().pop_front().expect("no further request")))
     }

@@ -1,8 +1,8 @@
 //! A request that knows the type of its result, and the future of that result.
 
 use crate::{Gateway, Pending, RequestPermit, quota};
-use flotilla_protocol::call::{Privileges, Relief};
 use flotilla_protocol::request::{Failure, Reply, Request};
+use flotilla_protocol::terms::{PackedTerms, Relief, Terms};
 use flotilla_types::Outcome;
 use std::pin::Pin;
 use std::rc::Rc;
@@ -16,6 +16,7 @@ type Decoder<T> = fn(Reply) -> Option<T>;
 #[must_use = "it does nothing until it is sent"]
 pub struct TypedRequest<T> {
     request: Request,
+    terms: PackedTerms,
     decode: Decoder<T>,
 }
 
@@ -44,22 +45,23 @@ pub trait ReplySlots {
 
 impl<T> TypedRequest<T> {
     pub(crate) fn new(request: Request, decode: Decoder<T>) -> TypedRequest<T> {
-        TypedRequest { request, decode }
+        TypedRequest { request, terms: PackedTerms::NONE, decode }
     }
 
     pub fn request(&self) -> &Request {
         &self.request
     }
 
-    /// For a transaction.
-    pub fn with_privileges(self, privileges: Privileges) -> TypedRequest<T> {
-        TypedRequest { request: self.request.with_privileges(privileges), ..self }
+    /// For a transaction or a call. They replace its earlier terms.
+    #[inline]
+    pub fn with_terms(self, terms: Terms) -> TypedRequest<T> {
+        TypedRequest { terms: terms.into(), ..self }
     }
 
     /// Sends it at once, not when the future is polled.
     pub fn send(self, node: &dyn Gateway, timeout: Duration) -> PendingResult<T> {
         let may_write = self.request.may_change_something();
-        let reply = PendingReply::boxed(node.send(self.request, timeout));
+        let reply = PendingReply::boxed(node.send(self.request, self.terms, timeout));
         PendingResult { reply, decode: self.decode, may_write }
     }
 
@@ -72,18 +74,17 @@ impl<T> TypedRequest<T> {
         timeout: Duration,
     ) -> PendingResult<T> {
         let may_write = self.request.may_change_something();
-        let reply = node.send_admitted(self.request, permit, timeout);
+        let reply = node.send_admitted(self.request, self.terms, permit, timeout);
         PendingResult { reply, decode: self.decode, may_write }
     }
 
     /// Only a write or a transaction gets it. Other requests stay as they are.
     #[inline]
-    pub fn with_relief(self, relief: Relief) -> TypedRequest<T> {
+    pub fn with_relief(mut self, relief: Relief) -> TypedRequest<T> {
         if relief != Relief::None && self.request.has_mutation(|_| true) {
-            TypedRequest { request: quota::with_relief(self.request, relief), ..self }
-        } else {
-            self
+            self.terms.change(|terms| terms.relief = relief);
         }
+        self
     }
 
     /// Sends the request of a client. A full quota refuses it only if it adds bytes.
@@ -95,7 +96,8 @@ impl<T> TypedRequest<T> {
         timeout: Duration,
     ) -> PendingResult<T> {
         if quota::may_refuse(&*node, &self.request) {
-            let reply = PendingReply::boxed(quota::send(node, self.request, permit, timeout));
+            let reply =
+                PendingReply::boxed(quota::send(node, self.request, self.terms, permit, timeout));
             return PendingResult { reply, decode: self.decode, may_write: true };
         }
         match permit {

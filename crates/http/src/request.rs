@@ -15,8 +15,8 @@ use flotilla_api::http::{Query, decode_key_in, parse_if_match, parse_if_none_mat
 use flotilla_api::{ErrorCode, Problem};
 use flotilla_gateway::{Gateway, PendingResult, RequestPermit, TypedRequest};
 use flotilla_protocol::access::TokenHash;
-use flotilla_protocol::call::Relief;
 use flotilla_protocol::recipient::Recipient;
+use flotilla_protocol::terms::Relief;
 use flotilla_types::{Condition, Feature, Key, Permit, RequestId, Space};
 use hyper::Method;
 use hyper::header::{

@@ -4,7 +4,7 @@
 use crate::recipient::Recipient;
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
-use flotilla_types::{Instant, Key, NodeId, Rights, Version, WriteTicket};
+use flotilla_types::{Instant, Key, NodeId, Version, WriteTicket};
 use std::time::Duration;
 
 /// A reservation ends this long, plus some round trips, after its grant or its last renewal.
@@ -23,33 +23,11 @@ pub struct RoutedCall {
     /// Such a call is sent again only if it is known to have had no effect.
     pub may_write: bool,
     pub body: Bytes,
-    /// Whether its sender finds out an unknown outcome. Only the sender's node knows this.
-    #[borsh(skip)]
-    pub has_receipt: bool,
-    /// Whether its reply may contain removed items. Only the client's node knows this.
-    #[borsh(skip)]
-    pub may_take_items: bool,
-    /// Set if `key` is only a home. The call then has its ticket in the shard of this key, and
-    /// fails instead of waiting for a leader. Only the client's node knows this.
-    #[borsh(skip)]
-    pub ticket_key: Option<Key>,
-    /// Whether an earlier attempt has met a failover or a full executor. Only the client's node
-    /// knows this.
-    #[borsh(skip)]
-    pub was_held_up: bool,
 }
 
 impl RoutedCall {
     pub fn new(key: Option<Key>, may_write: bool, body: Bytes) -> RoutedCall {
-        RoutedCall {
-            key,
-            may_write,
-            body,
-            has_receipt: false,
-            may_take_items: false,
-            ticket_key: None,
-            was_held_up: false,
-        }
+        RoutedCall { key, may_write, body }
     }
 }
 
@@ -124,66 +102,12 @@ pub struct Answers {
     pub silent: Vec<NodeId>,
 }
 
-/// Chosen at random by the holder. A collision can only delay a commit or fail its checks.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
-pub struct ReservationId(pub u64);
-
-/// How a leader prefers the commit of an executor to other writes. They do not reach the log.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub struct Privileges {
-    /// It goes before the writes that wait for this reservation.
-    pub reservation: Option<ReservationId>,
-    pub relief: Relief,
-    /// Its sender handles busy keys. So the coordinator neither queues it nor reserves for it, and
-    /// fails it with `Cause::KeysInUse` instead.
-    #[borsh(skip)]
-    pub is_try: bool,
-    /// Its sender has another way to read larger values. So the coordinator gives them no more
-    /// space than this, and fails it as too large instead.
-    #[borsh(skip)]
-    pub value_bytes_max: Option<u32>,
-}
-
-/// Why a commit may pass although space is short.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub enum Relief {
-    #[default]
-    None,
-    /// It only removes or moves items. It passes a quota, and may use a part of a disk's reserve.
-    Removal,
-    /// It adds no bytes, or records what it has removed. It passes only a quota.
-    Drain,
-    /// Its user may exceed a quota, up to a higher mark. Needs `Feature::BeyondQuotas`.
-    Worker,
-}
-
-impl Relief {
-    pub fn of_user(rights: &Rights) -> Relief {
-        if rights.is_beyond_quota { Relief::Worker } else { Relief::None }
-    }
-}
-
-impl Privileges {
-    pub const TRY: Privileges =
-        Privileges { reservation: None, relief: Relief::None, is_try: true, value_bytes_max: None };
-
-    /// Those that concern a leader.
-    pub fn at_shard(self) -> Privileges {
-        Privileges { is_try: false, value_bytes_max: None, ..self }
-    }
-}
-
-impl From<ReservationId> for Privileges {
-    fn from(id: ReservationId) -> Privileges {
-        Privileges { reservation: Some(id), ..Privileges::default() }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::message::PeerMessage;
+    use crate::message::{Forward, PeerMessage};
     use crate::request::{Reply, Request};
+    use crate::terms::{Privileges, Relief, ReservationId};
     use crate::transaction::{ShardRead, ShardWrite};
     use bytes::BytesMut;
     use flotilla_types::GroupId;
@@ -196,18 +120,11 @@ mod tests {
     #[test]
     fn requests_keep_their_encoding() {
         let call = RoutedCall::new(Key::new("k").ok(), true, BODY);
-        let step = Request::WriteShard(GroupId(2), Arc::new(ShardWrite::Forget(Vec::new())));
-        let removal = Privileges { relief: Relief::Removal, ..Privileges::default() };
         let release = Request::ReadShard(GroupId(2), Arc::new(ShardRead::Release(ID)));
         let renew = ShardRead::Renew(ReservationId(7));
         assert_eq!(borsh::to_vec(&renew).unwrap(), b"\x0d\x07\0\0\0\0\0\0\0");
         for (request, bytes) in [
             (Request::Call(Box::new(call)), &b"\x0c\x01\x01\0\0\0k\x01\x01\0\0\0b"[..]),
-            (step.clone().with_privileges(removal), b"\x0e\0\x01\x09\x02\0\0\0\x03\0\0\0\0"),
-            (
-                step.with_privileges(ID.into()),
-                b"\x0e\x01\x07\0\0\0\0\0\0\0\0\x09\x02\0\0\0\x03\0\0\0\0",
-            ),
             (release, b"\x0a\x02\0\0\0\x0a\x07\0\0\0\0\0\0\0"),
         ] {
             let mut out = BytesMut::new();
@@ -234,11 +151,47 @@ mod tests {
         }
     }
 
+    /// The fields of a forwarded request before its privileges.
+    const FORWARD: &[u8] = b"\x02\x01\0\0\0\0\0\0\0\x02\0\0\0\x03\0\0\0\0\0\0\0\0\0\0\0\0";
+    const STEP: &[u8] = b"\x09\x02\0\0\0\x03\0\0\0\0";
+    const REMOVAL: &[u8] = b"\x0e\0\x01";
+
     #[test]
-    fn commits_do_not_nest() {
-        let commit = Request::Transaction(Box::default()).with_privileges(ID.into());
-        let mut out = BytesMut::new();
-        commit.with_privileges(ID.into()).encode(&mut out);
-        assert!(Request::decode(&mut Reader::new(out.freeze())).is_err());
+    fn privileges_keep_their_encoding() {
+        let removal = Privileges { relief: Relief::Removal, ..Privileges::default() };
+        for (privileges, prefix) in [
+            (Privileges::default(), &b""[..]),
+            (removal, REMOVAL),
+            (ID.into(), b"\x0e\x01\x07\0\0\0\0\0\0\0\0"),
+        ] {
+            let message = PeerMessage::Forward(Forward {
+                id: 1,
+                expires_in_ms: 2,
+                group: GroupId(3),
+                term: None,
+                may_relay: false,
+                ticket: None,
+                stamp: None,
+                privileges,
+                request: Request::WriteShard(GroupId(2), Arc::new(ShardWrite::Forget(Vec::new()))),
+            });
+            let mut out = BytesMut::new();
+            message.encode(&mut out);
+            assert_eq!(out, [FORWARD, prefix, STEP].concat());
+            let decoded = PeerMessage::decode(&mut Reader::new(out.freeze())).expect("valid");
+            assert_eq!(format!("{decoded:?}"), format!("{message:?}"));
+        }
+    }
+
+    #[test]
+    fn privileges_come_once_and_only_before_a_commit() {
+        let decodes = |rest: &[&[u8]]| {
+            let bytes = [FORWARD, &rest.concat()].concat();
+            PeerMessage::decode(&mut Reader::new(bytes.into())).is_ok()
+        };
+        let status: &[u8] = b"\x06";
+        assert!(decodes(&[REMOVAL, STEP]) && decodes(&[status]));
+        assert!(!decodes(&[REMOVAL, REMOVAL, STEP]));
+        assert!(!decodes(&[REMOVAL, status]));
     }
 }

@@ -100,7 +100,7 @@ mod tests {
 
     #[test]
     fn hints_keep_their_encoding() {
-        use crate::{age::Age, call::ReservationId, transaction::*};
+        use crate::{age::Age, terms::ReservationId, transaction::*};
         let bytes = b"\x02\0\0\0\0\0\0\0\x01\0\0\0h\x01\0\0\0\x03\0\0\0\0\0\0\0";
         let age = 4u64.to_le_bytes();
         let part = borsh::to_vec(&Part::default()).unwrap();

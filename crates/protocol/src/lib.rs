@@ -5,6 +5,7 @@
 //! | [`request`], [`scan`], [`watch`], [`transaction`], [`restore`] | requests and replies |
 //! | [`call`] | calls for executors, and questions for all nodes |
 //! | [`age`], [`home`] | the order of reservations; where the calls on busy keys meet |
+//! | [`terms`] | what a sender asks for, apart from the operation |
 //! | [`recipient`] | whether the client of a request is still there |
 //! | [`admin`], [`access`] | requests of operators, and rights of users |
 //! | [`message`], [`report`] | messages between nodes |
@@ -41,6 +42,7 @@ pub mod session;
 pub mod stats;
 pub mod status;
 pub mod step_size;
+pub mod terms;
 pub mod transaction;
 pub mod verdict;
 pub mod watch;

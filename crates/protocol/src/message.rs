@@ -8,6 +8,7 @@ use super::scan::{ScanItem, ScanPart, ScanRequest};
 use super::transaction::TransactionId;
 use crate::databases::{Allowances, Total, WaitCause};
 use crate::heartbeat::Heartbeat;
+use crate::terms::Privileges;
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::{Bytes, BytesMut};
 use flotilla_consensus::{Message, MessageKind, ReadConfirm, ReadConfirmed, Standing};
@@ -16,6 +17,8 @@ use flotilla_types::{
     GroupId, Instant, LogIndex, NodeId, ReplicaId, Slots, Space, Term, Timestamp, WriteTicket,
 };
 
+/// Precedes the [`Privileges`] of a forwarded request. No request has this kind.
+const PRIVILEGES: u8 = 14;
 /// Precedes the ticket of a forwarded request. No request has this kind.
 const TICKET: u8 = 15;
 /// Precedes the [`Stamp`] of a forwarded request. No request has this kind.
@@ -255,7 +258,44 @@ pub struct Forward {
     pub ticket: Option<WriteTicket>,
     /// Only for the changes of clients. Needs `Feature::Departures`.
     pub stamp: Option<Stamp>,
+    /// Only for a transaction or a step; with `Feature::BeyondQuotas` also for a write.
+    pub privileges: Privileges,
     pub request: Request,
+}
+
+impl Forward {
+    #[inline]
+    fn decode(r: &mut Reader) -> Result<Forward, DecodeError> {
+        let id = r.u64("forward id")?;
+        let expires_in_ms = r.u32("forward expiry")?;
+        let group = GroupId(r.u32("forward group")?);
+        let term = Some(Term(r.u64("forward term")?)).filter(|term| term.0 != 0);
+        let may_relay = r.bool("relay")?;
+        let ticket = if r.skip_if(TICKET) { Some(r.value("ticket")?) } else { None };
+        let stamp = if r.skip_if(STAMP) { Some(r.value("stamp")?) } else { None };
+        let has_privileges = r.skip_if(PRIVILEGES);
+        let privileges =
+            if has_privileges { r.value("privileges")? } else { Privileges::default() };
+        let request = Request::decode(r)?;
+        let is_commit = matches!(
+            request,
+            Request::Write(_) | Request::Transaction(_) | Request::WriteShard(..)
+        );
+        if has_privileges && !is_commit {
+            return Err(DecodeError::Invalid("request kind", u64::from(PRIVILEGES)));
+        }
+        Ok(Forward {
+            id,
+            expires_in_ms,
+            group,
+            term,
+            may_relay,
+            ticket,
+            stamp,
+            privileges,
+            request,
+        })
+    }
 }
 
 /// Lets the receiver of a request find out whether it has waited in the link.
@@ -462,6 +502,9 @@ impl PeerMessage {
                 if let Some(stamp) = &forward.stamp {
                     out.write_value(&(STAMP, stamp));
                 }
+                if forward.privileges != Privileges::default() {
+                    out.write_value(&(PRIVILEGES, forward.privileges));
+                }
                 forward.request.encode(out);
             }
             PeerMessage::Reply { id, reply, leader } => {
@@ -555,16 +598,7 @@ impl PeerMessage {
     pub fn decode(r: &mut Reader) -> Result<PeerMessage, DecodeError> {
         Ok(match r.u8("message kind")? {
             1 => PeerMessage::Raft { group: r.value("group")?, message: Message::decode(r)? },
-            2 => PeerMessage::Forward(Forward {
-                id: r.u64("forward id")?,
-                expires_in_ms: r.u32("forward expiry")?,
-                group: GroupId(r.u32("forward group")?),
-                term: Some(Term(r.u64("forward term")?)).filter(|term| term.0 != 0),
-                may_relay: r.bool("relay")?,
-                ticket: if r.skip_if(TICKET) { Some(r.value("ticket")?) } else { None },
-                stamp: if r.skip_if(STAMP) { Some(r.value("stamp")?) } else { None },
-                request: Request::decode(r)?,
-            }),
+            2 => PeerMessage::Forward(Forward::decode(r)?),
             3 => PeerMessage::Reply {
                 id: r.u64("reply id")?,
                 leader: Some(NodeId(r.u64("leader")?)).filter(|node| node.0 != 0),
@@ -762,6 +796,7 @@ mod tests {
             may_relay: false,
             ticket: None,
             stamp: Some(Stamp { sent_at: Instant::from_nanos(4), refusals: 5 }),
+            privileges: Privileges::default(),
             request: Request::ClusterStatus,
         };
         let bytes = b"\x02\x01\0\0\0\0\0\0\0\x02\0\0\0\x03\0\0\0\0\0\0\0\0\0\0\0\0\

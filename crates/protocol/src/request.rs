@@ -5,7 +5,7 @@ pub use super::failure::{Cause, Failure, FailureReason};
 pub use super::profile::{Formats, JoinRequest, LinkSecurity, NodeProfile};
 
 use super::admin::{AdminReply, AdminRequest};
-use super::call::{Answers, Privileges, Question, RoutedCall};
+use super::call::{Answers, Question, RoutedCall};
 use super::get_batch;
 use super::migration::{MigrationStep, PageEnd};
 use super::restore::RestoreStep;
@@ -15,18 +15,15 @@ use super::watch::{KeyChange, Watched};
 use bytes::{Bytes, BytesMut};
 use flotilla_types::wire::{DecodeError, Reader, Write};
 use flotilla_types::{
-    Change, Edit, GroupId, Instant, Key, Lifetime, Mutation, MutationResult, NodeId,
-    OperationResult, Space, Tag, Timestamp, Transaction, TransactionResult, Version,
+    Change, Edit, GroupId, Key, Lifetime, Mutation, MutationResult, NodeId, OperationResult, Space,
+    Tag, Timestamp, Transaction, TransactionResult, Version,
 };
 use std::sync::Arc;
-use std::time::Duration;
 
 /// Requests with more bytes than this are large.
 pub const LARGE_REQUEST_BYTES: usize = 64 << 10;
 /// The estimated size of a request without keys and values.
 const FIXED_BYTES: usize = 256;
-/// The reply to a pop may be the only copy of a job, so its client waits longer for the outcome.
-const POP_SETTLE_TIME: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Request {
@@ -54,8 +51,6 @@ pub enum Request {
     Pause(u32),
     Call(Box<RoutedCall>),
     Ask(Question),
-    /// A transaction or a step that holds privileges; with `Feature::BeyondQuotas` also a write.
-    Privileged(Privileges, Box<Request>),
     /// Linearizable reads of at least one key, each at its own moment. Needs `Feature::GetBatches`.
     GetBatch(GroupId, Arc<[Key]>),
 }
@@ -105,18 +100,6 @@ pub enum Reply {
 }
 
 impl Request {
-    /// Adds privileges to a write, a transaction or a step, if there are any.
-    pub fn with_privileges(self, privileges: Privileges) -> Request {
-        if privileges == Privileges::default() {
-            return self;
-        }
-        Request::Privileged(privileges, Box::new(self))
-    }
-
-    pub fn without_privileges(&self) -> &Request {
-        if let Request::Privileged(_, request) = self { request } else { self }
-    }
-
     /// Large requests may use only half of each byte limit, so that they do not block small ones.
     #[inline]
     pub fn is_large(&self) -> bool {
@@ -128,7 +111,6 @@ impl Request {
         match self {
             Request::Transaction(transaction) => !transaction.is_read_only(),
             Request::Call(call) => call.may_write,
-            Request::Privileged(_, request) => request.is_write(),
             _ => matches!(self, Request::Write(_) | Request::WriteShard(..)),
         }
     }
@@ -142,7 +124,7 @@ impl Request {
     /// The key of a read or a write.
     #[inline]
     pub fn key(&self) -> Option<&Key> {
-        match self.without_privileges() {
+        match self {
             Request::Get { key }
             | Request::GetStale { key }
             | Request::Write(Mutation { key, .. }) => Some(key),
@@ -156,7 +138,6 @@ impl Request {
         match self {
             Request::Transaction(transaction) => Some(transaction),
             Request::WriteShard(_, step) => step.transaction(),
-            Request::Privileged(_, request) => request.transaction(),
             Request::ReadShard(_, read) if let Some((_, part)) = read.reservation() => {
                 Some(&part.transaction)
             }
@@ -175,7 +156,6 @@ impl Request {
             Request::WriteShard(_, step) if let ShardWrite::Prepare(prepare) = &**step => {
                 Some(prepare)
             }
-            Request::Privileged(_, request) => request.prepare(),
             _ => None,
         }
     }
@@ -192,7 +172,7 @@ impl Request {
 
     /// Whether it needs `Feature::Calls`.
     pub fn is_for_executors(&self) -> bool {
-        matches!(self, Request::Call(_) | Request::Privileged(..))
+        matches!(self, Request::Call(_))
             || matches!(
                 self.shard_read(),
                 Some(ShardRead::Reserve(..) | ShardRead::Release(_) | ShardRead::Renew(_))
@@ -215,18 +195,6 @@ impl Request {
     #[inline]
     pub fn call(&self) -> Option<&RoutedCall> {
         if let Request::Call(call) = self { Some(call) } else { None }
-    }
-
-    /// Whether it is a call for a home, which could run elsewhere too.
-    pub fn is_guest(&self) -> bool {
-        self.call().is_some_and(|call| call.ticket_key.is_some())
-    }
-
-    /// The latest time of its reply.
-    #[inline]
-    pub fn answered_by(&self, began: Instant, expires: Instant) -> Instant {
-        let may_take_items = self.call().is_some_and(|call| call.may_take_items);
-        if may_take_items { expires.max(began + POP_SETTLE_TIME) } else { expires }
     }
 
     pub fn is_session_step(&self) -> bool {
@@ -268,13 +236,12 @@ impl Request {
     }
 
     pub fn mutations(&self) -> impl Iterator<Item = &Mutation> {
-        let own =
-            if let Request::Write(one) = self.without_privileges() { Some(one) } else { None };
+        let own = if let Request::Write(one) = self { Some(one) } else { None };
         own.into_iter().chain(self.transaction().into_iter().flat_map(Transaction::mutations))
     }
 
     pub fn has_mutation(&self, matches: impl Fn(&Mutation) -> bool) -> bool {
-        match self.without_privileges() {
+        match self {
             Request::Write(mutation) => matches(mutation),
             _ => self.transaction().is_some_and(|transaction| transaction.mutations().any(matches)),
         }
@@ -328,7 +295,6 @@ impl Request {
                 call.body.len() + call.key.as_ref().map_or(0, |key| key.as_bytes().len())
             }
             Request::Ask(question) => question.body.len(),
-            Request::Privileged(_, request) => request.bytes(),
             Request::Transaction(_) | Request::ReadShard(..) => {
                 self.transaction().map_or(FIXED_BYTES, Transaction::memory_bytes)
             }
@@ -372,31 +338,11 @@ impl Request {
             Request::ReadShard(group, read) => out.write_value(&(10u8, group, &**read)),
             Request::Call(call) => out.write_value(&(12u8, call)),
             Request::Ask(question) => out.write_value(&(13u8, question)),
-            Request::Privileged(privileges, request) => {
-                out.write_value(&(14u8, privileges));
-                request.encode(out);
-            }
         }
     }
 
     pub fn decode(r: &mut Reader) -> Result<Request, DecodeError> {
-        match r.u8("request kind")? {
-            14 => {
-                let privileges = r.value("privileges")?;
-                // Only writes, transactions and steps follow, so decoding cannot recurse.
-                match r.u8("request kind")? {
-                    kind @ (3 | 8 | 9) => {
-                        Ok(Request::decode_kind(kind, r)?.with_privileges(privileges))
-                    }
-                    other => Err(DecodeError::Invalid("kind of commit", u64::from(other))),
-                }
-            }
-            kind => Request::decode_kind(kind, r),
-        }
-    }
-
-    fn decode_kind(kind: u8, r: &mut Reader) -> Result<Request, DecodeError> {
-        Ok(match kind {
+        Ok(match r.u8("request kind")? {
             1 => Request::Get { key: r.key()? },
             2 => Request::GetStale { key: r.key()? },
             3 => Request::Write(Mutation::decode(r)?),

@@ -1,12 +1,12 @@
 //! Requests to one shard as a whole, and their replies: steps of transactions, and reads of several
 //! keys (decision 25).
 
-use super::call::ReservationId;
 use super::counts::DatabaseCounts;
 use super::deadlines::{DeadlinePage, DeadlineRequest};
 use super::migration::{MigrationStep, Page, PageRequest};
 use super::restore::{RestoreState, RestoreStep, ShardState};
 use super::session::{SessionStep, Settled};
+use super::terms::ReservationId;
 use super::watch::{KeyChange, ListPage, ListRequest, WatchRequest, Watched};
 use crate::age::Age;
 use crate::databases::{Candidate, DatabaseStep};

@@ -8,7 +8,7 @@ use flotilla_commands::{
     Blocking, Command, ConnectionCommand, Flags, Invocation, KeyspaceCommand, Parsed, Plan,
     PubSubCommand, TrackingCommand,
 };
-use flotilla_protocol::call::Relief;
+use flotilla_protocol::terms::Relief;
 use flotilla_types::{Feature, Transaction, planted_bug};
 use std::pin::pin;
 use std::rc::Rc;

@@ -7,8 +7,8 @@ use flotilla_api::redis::{OUTCOME_UNKNOWN, Value};
 use flotilla_commands::{Shape, reply_bytes};
 use flotilla_executor::write_timeout;
 use flotilla_gateway::{PendingResult, RequestPermit, TypedRequest, requests};
-use flotilla_protocol::call::{Privileges, Relief};
 use flotilla_protocol::request::{Cause, Failure, FailureReason, LARGE_REQUEST_BYTES};
+use flotilla_protocol::terms::{Relief, Terms};
 use flotilla_types::{
     Feature, Operation, OperationResult, Outcome, Transaction, TransactionResult,
 };
@@ -171,12 +171,12 @@ impl Service {
     pub(crate) async fn try_transaction(
         &self,
         transaction: Transaction,
-        mut privileges: Privileges,
+        mut terms: Terms,
     ) -> Result<Tried, Failure> {
         let mut running = None;
         if !transaction.is_read_only() && self.spans_shards(transaction.keys()) {
             if self.node.allows(Feature::Ages) {
-                privileges.is_try = true;
+                terms.is_try = true;
             } else if transaction.checks.is_empty() {
                 running = self.begin_write(|| transaction.keys().cloned());
             }
@@ -185,10 +185,11 @@ impl Service {
                 return Ok(Tried::Busy { has_lost: false });
             }
         }
-        let result = self.send(requests::transact(transaction).with_privileges(privileges)).await;
+        let is_try = terms.is_try;
+        let result = self.send(requests::transact(transaction).with_terms(terms)).await;
         drop(running);
         match result {
-            Err(failure) if privileges.is_try && failure.cause() == Some(Cause::KeysInUse) => {
+            Err(failure) if is_try && failure.cause() == Some(Cause::KeysInUse) => {
                 Ok(Tried::Busy { has_lost: true })
             }
             result => result.map(Tried::Done),

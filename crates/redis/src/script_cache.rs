@@ -10,10 +10,10 @@ use flotilla_commands::{
     CallRequest, ErrorKind, Invocation, ScriptCacheCommand, ScriptId, ScriptUse,
 };
 use flotilla_gateway::requests;
-use flotilla_protocol::call::Relief;
 use flotilla_protocol::call::{Question, Topic};
 use flotilla_protocol::request::{Failure, FailureReason};
 use flotilla_protocol::scan::{PageFill, ScanRequest};
+use flotilla_protocol::terms::Relief;
 use flotilla_types::{
     Change, ColdSort, Key, KeyRange, Mutation, Operation, OperationResult, Purpose, Rights, Slot,
     Space,

@@ -11,7 +11,7 @@ use flotilla_api::redis::{Protocol, Value};
 use flotilla_commands::{
     CallRequest, ClientCommand, Command, ConnectionCommand, Invocation, Limits, SubscriptionKind,
 };
-use flotilla_protocol::call::Relief;
+use flotilla_protocol::terms::Relief;
 use flotilla_types::{Feature, Space, Timestamp};
 use std::rc::Rc;
 use std::task::{Context, Poll};

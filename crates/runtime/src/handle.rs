@@ -21,6 +21,7 @@ use flotilla_protocol::recipient::Recipient;
 use flotilla_protocol::request::{NodeProfile, Reply, Request};
 use flotilla_protocol::sentinel::Observation;
 use flotilla_protocol::status::Figures;
+use flotilla_protocol::terms::PackedTerms;
 use flotilla_redis::sentinel::SentinelNode;
 use flotilla_types::{
     ClusterId, EventClasses, GroupId, Instant, NodeId, Pools, ShardId, Space, Timestamp,
@@ -62,15 +63,16 @@ impl NodeHandle {
     fn request(
         &self,
         request: Request,
+        terms: PackedTerms,
         permit: Option<RequestPermit>,
         timeout: Duration,
     ) -> PendingReply {
         let now = self.clock().instant();
         let expires = now + timeout;
-        let answered_by = request.answered_by(now, expires);
+        let answered_by = terms.answered_by(now, expires);
         let reply_id = self.reply_table().open(permit, answered_by, request.may_change_something());
         let recipient = self.0.recipient.borrow().clone();
-        self.0.inbox.push(Event::Request { reply_id, request, expires, recipient });
+        self.0.inbox.push(Event::Request { reply_id, request, terms, expires, recipient });
         PendingReply::in_slot(self.0.clone(), reply_id.0)
     }
 
@@ -152,17 +154,18 @@ impl NodeHandle {
 }
 
 impl Gateway for NodeHandle {
-    fn send(&self, request: Request, timeout: Duration) -> Pending<Reply> {
-        Box::pin(self.request(request, None, timeout))
+    fn send(&self, request: Request, terms: PackedTerms, timeout: Duration) -> Pending<Reply> {
+        Box::pin(self.request(request, terms, None, timeout))
     }
 
     fn send_admitted(
         &self,
         request: Request,
+        terms: PackedTerms,
         permit: RequestPermit,
         timeout: Duration,
     ) -> PendingReply {
-        self.request(request, Some(permit), timeout)
+        self.request(request, terms, Some(permit), timeout)
     }
 
     fn replace_recipient(&self, recipient: Option<Recipient>) -> Option<Recipient> {

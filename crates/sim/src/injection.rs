@@ -14,6 +14,7 @@ use bytes::Bytes;
 use flotilla_node::{Event, ReplyId};
 use flotilla_protocol::admin::{AdminAction, AdminRequest, RemovalMode};
 use flotilla_protocol::request::Request;
+use flotilla_protocol::terms::PackedTerms;
 use flotilla_storage::disk::Disk;
 use flotilla_storage::log::{batch_ranges, stated_bytes};
 use flotilla_storage::store::{RecentStore, SimulatedStore, StateStore, layout};
@@ -226,6 +227,7 @@ impl World {
             Event::Request {
                 reply_id: ReplyId(reply_id),
                 recipient: None,
+                terms: PackedTerms::NONE,
                 request: Request::Admin(request),
                 expires,
             },

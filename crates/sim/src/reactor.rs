@@ -10,6 +10,7 @@ use flotilla_node::Node;
 use flotilla_protocol::keyspace::SlotMap;
 use flotilla_protocol::recipient::Recipient;
 use flotilla_protocol::request::{Failure, Reply, Request};
+use flotilla_protocol::terms::PackedTerms;
 use flotilla_types::{GroupId, Instant, NodeId, ShardId};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -35,7 +36,7 @@ pub(crate) struct Reactor {
 
 #[expect(clippy::large_enum_variant, reason = "most outputs are requests")]
 pub(crate) enum Output {
-    Request(Request, Duration, Option<Recipient>, Rc<Promise<Reply>>),
+    Request(Request, PackedTerms, Duration, Option<Recipient>, Rc<Promise<Reply>>),
     Answer(u64, Result<Bytes, Failure>),
     /// A task that nothing waits for.
     Task(Pending<()>),
@@ -115,9 +116,20 @@ impl Reactor {
         self.outbox.borrow_mut().push(output);
     }
 
-    pub(crate) fn send(&self, request: Request, timeout: Duration) -> Pending<Reply> {
+    pub(crate) fn send(
+        &self,
+        request: Request,
+        terms: PackedTerms,
+        timeout: Duration,
+    ) -> Pending<Reply> {
         let (promise, reply) = Promise::pair();
-        self.output(Output::Request(request, timeout, self.recipient.borrow().clone(), promise));
+        self.output(Output::Request(
+            request,
+            terms,
+            timeout,
+            self.recipient.borrow().clone(),
+            promise,
+        ));
         reply
     }
 

@@ -5,6 +5,7 @@ use flotilla_commands::{Answer, Caller, Command, Flags};
 use flotilla_gateway::Pending;
 use flotilla_protocol::keyspace::SlotMap;
 use flotilla_protocol::request::{Reply, Request};
+use flotilla_protocol::terms::PackedTerms;
 use flotilla_types::{
     ClusterId, GroupId, NodeId, OperationResult, ShardId, Space, Tag, Timestamp, TransactionResult,
     Version,
@@ -43,7 +44,7 @@ impl FakeNode {
 }
 
 impl Gateway for FakeNode {
-    fn send(&self, request: Request, _: Duration) -> Pending<Reply> {
+    fn send(&self, request: Request, _: PackedTerms, _: Duration) -> Pending<Reply> {
         let mut requests = self.requests.borrow_mut();
         requests.push(request);
         Box::pin(ready(self.replies[requests.len() - 1].clone()))

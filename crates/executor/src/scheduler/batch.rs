@@ -8,9 +8,9 @@ use bytes::Bytes;
 use flotilla_api::redis::Value;
 use flotilla_commands::{CallLimits, CallReply, Commit, Written, reply_not_kept};
 use flotilla_gateway::{Gateway, Pending, on_behalf_of, requests};
-use flotilla_protocol::call::{Privileges, Relief};
 use flotilla_protocol::request::Failure;
 use flotilla_protocol::session::{KEPT_BYTES_MAX, kept_length_max};
+use flotilla_protocol::terms::{Relief, Terms};
 use flotilla_types::{
     Check, Condition, Edit, Expected, Feature, Instant, KeptReply, Key, Match, Mutation, Operation,
     OperationResult, Permit, Purpose, Transaction, TransactionResult, Version, planted_bug,
@@ -239,7 +239,7 @@ impl CommitBatch {
             self.members.iter().any(|one| one.call.keys().len() >= QUEUED_KEYS_MAX)
                 || (reservation.is_some() && !node.allows(Feature::Ages));
         let is_try = !self.is_local && (then.is_empty() || !needs_coordinator);
-        let privileges = Privileges { relief, is_try, ..Privileges::default() };
+        let terms = Terms { relief, is_try, ..Terms::default() };
         if reservation.is_none()
             && relief == Relief::None
             && let Some(write) = take_single_write(&checks, &mut then)
@@ -249,10 +249,8 @@ impl CommitBatch {
         }
         let transaction = Transaction { checks, ..Transaction::of(then) };
         on_behalf_of(node, self.recipient(), || match reservation {
-            Some(reservation) => reservation.commit(transaction, privileges, timeout),
-            None => Box::pin(
-                requests::transact(transaction).with_privileges(privileges).send(node, timeout),
-            ),
+            Some(reservation) => reservation.commit(transaction, terms, timeout),
+            None => Box::pin(requests::transact(transaction).with_terms(terms).send(node, timeout)),
         })
     }
 

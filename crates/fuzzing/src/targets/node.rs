@@ -4,12 +4,13 @@ use bytes::{Bytes, BytesMut};
 use flotilla_control::{ControlChanges, ControlCommand, ControlState, Removal, RowKey};
 use flotilla_node::boot::Identity;
 use flotilla_node::fuzzing;
-use flotilla_protocol::call::{Question, ReservationId, RoutedCall, Topic};
+use flotilla_protocol::call::{Question, RoutedCall, Topic};
 use flotilla_protocol::message::{
     DegradedReason, Forward, LeaderCommit, LeaderCommits, PeerMessage, ScanForward,
 };
 use flotilla_protocol::request::{Failure, FailureReason, NodeProfile, Reply, Request};
 use flotilla_protocol::scan::{PageFill, ScanChunk, ScanItem, ScanPart, ScanRequest};
+use flotilla_protocol::terms::{Privileges, ReservationId};
 use flotilla_protocol::transaction::{Part, ShardWrite};
 use flotilla_state_machine::fuzzing as rows;
 use flotilla_state_machine::{Item, MutationBatch, Mutations, ReplicaState};
@@ -228,7 +229,7 @@ pub(super) fn encoded(message: &PeerMessage) -> Bytes {
 pub(super) fn messages() -> Vec<PeerMessage> {
     let group = GroupId(2);
     let ticket = WriteTicket { node: NodeId(7), run: 1, group, number: 3, done: 2 };
-    let forward = |request: Request| {
+    let forward_with = |privileges, request: Request| {
         PeerMessage::Forward(Forward {
             ticket: request.is_write().then_some(ticket),
             group: flotilla_types::GroupId(1),
@@ -237,9 +238,11 @@ pub(super) fn messages() -> Vec<PeerMessage> {
             term: None,
             may_relay: false,
             stamp: None,
+            privileges,
             request,
         })
     };
+    let forward = |request| forward_with(Privileges::default(), request);
     let body = Bytes::from_static(b"body");
     let call = RoutedCall::new(Some(key("k")), true, body.clone());
     let reply = |reply| PeerMessage::Reply { id: 5, reply, leader: Some(NodeId(7)) };
@@ -276,7 +279,7 @@ pub(super) fn messages() -> Vec<PeerMessage> {
             }),
         ])),
         forward(Request::Call(Box::new(call))),
-        forward(Request::Transaction(Box::default()).with_privileges(ReservationId(7).into())),
+        forward_with(ReservationId(7).into(), Request::Transaction(Box::default())),
         reply(Reply::Called(body.clone())),
         PeerMessage::Answer { number: 7, body: body.clone() },
         PeerMessage::Ask { number: 7, question: Question { topic: Topic::Clients, body } },

@@ -3,12 +3,12 @@
 
 use crate::TypedRequest;
 use flotilla_protocol::age::Age;
-use flotilla_protocol::call::ReservationId;
 use flotilla_protocol::counts::DatabaseCounts;
 use flotilla_protocol::deadlines::{DeadlinePage, DeadlineRequest};
 use flotilla_protocol::home::HomeOfKeys;
 use flotilla_protocol::request::{Reply, Request};
 use flotilla_protocol::restore::{RestoreState, RestoreStep, ShardState};
+use flotilla_protocol::terms::ReservationId;
 use flotilla_protocol::transaction::{Part, Reserve, ShardRead, ShardReply, ShardWrite};
 use flotilla_protocol::watch::{ListPage, ListRequest, WatchRequest, Watched};
 use flotilla_types::{Feature, Key, Operation, OperationResult, ShardId, Slots, Transaction};

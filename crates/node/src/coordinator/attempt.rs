@@ -213,8 +213,7 @@ impl Attempt {
                     });
                     // The rest of the time is for a query.
                     let expires = now + (client.waiter.expires - now) * 9 / 10;
-                    let request =
-                        Request::WriteShard(group, step).with_privileges(client.holds.at_shard());
+                    let request = Request::WriteShard(group, step);
                     client.send(task, at, request, expires, turn);
                 }
                 (Contact::Idle, _) if needs_resolve => {

@@ -6,8 +6,8 @@ use crate::memory::MemoryBudget;
 use crate::turn::effect::{ReplyTo, Waiter};
 use crate::turn::{Context, FollowUp, Turn};
 use flotilla_protocol::age::Age;
-use flotilla_protocol::call::Privileges;
 use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
+use flotilla_protocol::terms::{PackedTerms, ReservationId, Terms};
 use flotilla_protocol::transaction::{Part, ShardReply, WAIT_WITH_LOCKS_MAX};
 use flotilla_types::{
     ByteSize, GroupId, Instant, Operation, OperationResult, Outcome, Transaction, TransactionResult,
@@ -34,7 +34,6 @@ pub(super) struct Client {
     pub(super) age: Option<Age>,
     /// From the next renewal of its own reservation to the last one.
     pub(super) renewals: Range<Instant>,
-    pub(super) holds: Privileges,
     /// An earlier request with the same id may have taken effect.
     pub(super) may_be_repeated: bool,
     /// How often a shard had no leader.
@@ -140,12 +139,13 @@ impl Client {
             parts[*at].then.push(operation);
         }
 
+        let limit = waiter.terms.value_bytes_max.unwrap_or(u32::MAX);
         let part = |transaction: Transaction| {
             let gets = transaction.operations().filter(|operation| operation.is_get()).count();
             Part {
                 transaction,
                 fingerprint,
-                value_bytes_max: (gets * get_bytes).max(FIRST_BYTES_MIN) as u32,
+                value_bytes_max: limit.min((gets * get_bytes).max(FIRST_BYTES_MIN) as u32),
             }
         };
         let parts: Vec<_> = parts.into_iter().map(part).map(SharedPart::new).collect();
@@ -159,7 +159,6 @@ impl Client {
             is_contended: false,
             age: None,
             renewals: Range::default(),
-            holds: Privileges::default(),
             may_be_repeated: false,
             pauses: 0,
             has_grown: false,
@@ -170,14 +169,12 @@ impl Client {
         }
     }
 
-    pub(super) fn with_privileges(mut self, holds: Privileges) -> Client {
-        if let Some(limit) = holds.value_bytes_max {
-            for part in &mut self.parts {
-                part.value_bytes_max = part.value_bytes_max.min(limit);
-            }
-            self.space = space_of(&self.parts);
-        }
-        Client { holds, ..self }
+    pub(super) fn terms(&self) -> &Terms {
+        &self.waiter.terms
+    }
+
+    pub(super) fn set_reservation(&mut self, id: Option<ReservationId>) {
+        self.waiter.terms.change(|terms| terms.reservation = id);
     }
 
     /// Sends a step that the router drops if the client has left.
@@ -189,13 +186,17 @@ impl Client {
         expires: Instant,
         turn: &mut Turn,
     ) {
-        let waiter = self.waiter.for_step(ReplyTo::Task { task, participant }, expires);
+        let mut waiter = self.waiter.for_step(ReplyTo::Task { task, participant }, expires);
+        if !request.is_write() {
+            // Only a commit has privileges.
+            waiter.terms = PackedTerms::NONE;
+        }
         turn.follow_ups.push(FollowUp::Send { waiter, request });
     }
 
     /// Before `Feature::Ages`, it locks one shard after the other and waits, instead of reserving.
     pub(super) fn may_wait(&self) -> bool {
-        self.is_contended && self.holds.reservation.is_none()
+        self.is_contended && self.terms().reservation.is_none()
     }
 
     /// Whether a shard has refused it only to free its other locks, and it has time for another
@@ -238,7 +239,7 @@ impl Client {
             otherwise: self.merged_branch(false),
             request_id: self.parts[0].transaction.request_id,
         };
-        let mut client = Client::new(self.waiter, transaction, cx).with_privileges(self.holds);
+        let mut client = Client::new(self.waiter, transaction, cx);
         // The order of the checks has changed, but the fingerprint must not.
         for part in &mut client.parts {
             part.fingerprint = self.parts[0].fingerprint;
@@ -275,7 +276,7 @@ impl Client {
         let gets = operations.filter(|operation| operation.is_get()).count();
         let limit =
             if gets > 1 { memory.result_bytes_max() } else { Transaction::RESULT_BYTES_MAX };
-        self.holds.value_bytes_max.map_or(limit, |own| limit.min(own as usize))
+        self.terms().value_bytes_max.map_or(limit, |own| limit.min(own as usize))
     }
 
     /// Divides the limit again after a part was refused because it has `refused_bytes` of values.

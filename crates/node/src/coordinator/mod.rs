@@ -24,7 +24,6 @@ use crate::turn::{Context, FollowUp, Turn};
 use attempt::{Attempt, RESOLVE_TIMEOUT};
 use client::Client;
 use flotilla_protocol::age::AgeClock;
-use flotilla_protocol::call::Privileges;
 use flotilla_protocol::request::{Cause, Failure, FailureReason, Reply, Request};
 use flotilla_protocol::transaction::{Part, ShardRead, ShardReply, ShardWrite, TransactionId};
 use flotilla_types::{Feature, GroupId, IdMap, Instant, Transaction, planted_bug};
@@ -118,7 +117,6 @@ impl Coordinator {
         &mut self,
         waiter: Waiter,
         transaction: Transaction,
-        holds: Privileges,
         has_route: HasRoute,
         cx: &Context,
         turn: &mut Turn,
@@ -127,11 +125,10 @@ impl Coordinator {
         if let Some(group) = only_shard_of_write(&transaction, cx) {
             let fingerprint = client::fingerprint_of(&transaction);
             let step = ShardWrite::Run(Part { transaction, fingerprint, value_bytes_max: 0 });
-            let request =
-                Request::WriteShard(group, Arc::new(step)).with_privileges(holds.at_shard());
+            let request = Request::WriteShard(group, Arc::new(step));
             return turn.follow_ups.push(FollowUp::Send { waiter, request });
         }
-        let client = Client::new(waiter, transaction, cx).with_privileges(holds);
+        let client = Client::new(waiter, transaction, cx);
         if client.groups.is_empty() {
             client.succeed(true, std::iter::empty(), turn);
         } else {
@@ -149,7 +146,7 @@ impl Coordinator {
         match client.groups.iter().find(|group| !has_route(**group)) {
             Some(&group) => {
                 client.tell_shards(ShardRead::Release, cx.now.instant, turn);
-                client.holds.reservation = None;
+                client.set_reservation(None);
                 let failure = Failure::no_leader(group);
                 self.parked.push(Parked { failure, client, not_before: cx.now.instant });
             }
@@ -166,20 +163,14 @@ impl Coordinator {
         {
             let task = turn.next_number();
             let request = Request::WriteShard(group, client.parts[0].share(ShardWrite::Run));
-            client.send(
-                task,
-                0,
-                request.with_privileges(client.holds.at_shard()),
-                client.waiter.expires,
-                turn,
-            );
+            client.send(task, 0, request, client.waiter.expires, turn);
             self.runs.insert(task, client);
         } else if client.is_read_only && !client.is_contended {
             let task = turn.next_number();
             self.reads.insert(task, Box::new(Read::begin(task, client, turn)));
         } else if client.has_grown
-            || client.holds.is_try
-            || client.holds.reservation.is_some()
+            || client.terms().is_try
+            || client.terms().reservation.is_some()
             || client.has_many_keys()
         {
             // A try does not wait. The transactions in the queues may wait for its space, or for
@@ -397,11 +388,14 @@ impl Coordinator {
         let now = cx.now.instant;
         let is_locked =
             matches!(refusal, Some(Reply::Failed(Failure { reason: FailureReason::Locked, .. })));
-        if !is_locked && !client.holds.is_try {
+        if !is_locked && !client.terms().is_try {
             // Some prepares may not have arrived.
             client.tell_shards(ShardRead::Release, now, turn);
         }
-        let was_holder = !client.holds.is_try && client.holds.reservation.take().is_some();
+        let was_holder = !client.terms().is_try && client.terms().reservation.is_some();
+        if was_holder {
+            client.set_reservation(None);
+        }
         match refusal {
             // Less time would only turn a certain outcome into an unknown one.
             None if client.waiter.expires <= now + RETRY_PAUSE => {
@@ -447,7 +441,7 @@ impl Coordinator {
             && (client.is_read_only || client.groups.len() == 1);
         let may_retry =
             !has_waited && (was_holder || !client.is_contended || client.may_wait_again(now));
-        if client.holds.is_try && !has_waited {
+        if client.terms().is_try && !has_waited {
             failure = Failure::busy(Cause::KeysInUse);
         } else if was_holder && client.age.is_some() && client.attempted_at == now {
             // With local leaders, it could go round without end.

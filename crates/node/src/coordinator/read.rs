@@ -103,7 +103,7 @@ impl Read {
     fn is_decided(&self) -> bool {
         let parts = || self.client.parts.iter().map(|part| &part.transaction);
         let is_version = |check: &Check| matches!(check.expected, Expected::Version(_));
-        self.client.holds.is_try
+        self.client.terms().is_try
             && parts().all(|part| part.operations().next().is_none())
             && (self.seen.iter().any(|(_, vote)| !vote.holds)
                 || parts().flat_map(|part| &part.checks).all(is_version))

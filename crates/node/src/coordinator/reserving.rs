@@ -5,10 +5,9 @@ use super::client::Client;
 use super::key_queue::QueuePosition;
 use super::{Coordinator, send};
 use crate::turn::{Context, Turn};
-use flotilla_protocol::call::{
-    RENEWAL_INTERVAL, RENEWED_TIME_MAX, RESERVATION_TIME, ReservationId,
-};
+use flotilla_protocol::call::{RENEWAL_INTERVAL, RENEWED_TIME_MAX, RESERVATION_TIME};
 use flotilla_protocol::request::{Cause, Failure, FailureReason, Reply, Request};
+use flotilla_protocol::terms::ReservationId;
 use flotilla_protocol::transaction::{Part, Reserve, ShardRead, ShardReply};
 use flotilla_types::{Instant, Operation, Outcome, Transaction};
 use std::sync::Arc;
@@ -41,7 +40,7 @@ impl Client {
         now: Instant,
         turn: &mut Turn,
     ) {
-        let Some(id) = self.holds.reservation else { return };
+        let Some(id) = self.terms().reservation else { return };
         for group in &self.groups {
             let request = Request::ReadShard(*group, Arc::new(step(id)));
             send(turn.next_number(), 0, request, now + RESERVATION_TIME, turn);
@@ -63,7 +62,7 @@ impl Coordinator {
             client.begin_renewals(now + RENEWAL_INTERVAL);
         }
         let age = *client.age.get_or_insert_with(|| self.ages.new_age(now, id.0));
-        client.holds.reservation = Some(id);
+        client.set_reservation(Some(id));
         // The rest of the time is for the attempt.
         let expires = now + (client.waiter.expires - now) * 9 / 10;
         for (at, (group, part)) in client.groups.iter().zip(&client.parts).enumerate() {
@@ -120,7 +119,7 @@ impl Coordinator {
                 continue;
             };
             client.tell_shards(ShardRead::Release, now, turn);
-            client.holds.reservation = None;
+            client.set_reservation(None);
             self.key_queue.leave(place);
             let failure = failure.with_outcome(Outcome::NotApplied);
             if failure.reason == FailureReason::Overloaded {

@@ -18,14 +18,7 @@ fn after_lost_vote(level: u32, first: ShardReply, second: ShardReply) -> (u64, O
     let mut coordinator = Coordinator::new(1, &cx.config.memory);
     let put = |key| Operation::Write(Mutation::put(Key::new(key).expect("a key"), ""));
     let waiter = Waiter::new(ReplyTo::Local(ReplyId(1)), at(10).instant);
-    coordinator.begin(
-        waiter,
-        Transaction::of(vec![put("a"), put("b")]),
-        Privileges::default(),
-        &|_| true,
-        &cx,
-        &mut turn,
-    );
+    coordinator.begin(waiter, Transaction::of(vec![put("a"), put("b")]), &|_| true, &cx, &mut turn);
     let task = *coordinator.attempts.keys().next().expect("the keys are in two shards");
 
     let prepared = Reply::Shard(ShardReply::Prepared(Vote::default()));

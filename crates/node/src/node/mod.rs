@@ -187,9 +187,10 @@ impl Node {
         self.stay_busy_for(&event);
         let Node { cx, turn, shards, cluster, .. } = self;
         match event {
-            Event::Request { reply_id, request, expires, recipient } => {
+            Event::Request { reply_id, request, terms, expires, recipient } => {
                 let may_write = request.may_change_something();
                 let waiter = Waiter {
+                    terms,
                     recipient,
                     may_write,
                     ..Waiter::new(ReplyTo::Local(reply_id), expires)

@@ -4,9 +4,9 @@ use super::Node;
 use crate::cluster::recovery::RecoverRequest;
 use crate::turn::effect::{ReplyTo, Waiter};
 use flotilla_protocol::admin::{AdminAction, AdminRequest};
-use flotilla_protocol::call::{Privileges, Relief};
 use flotilla_protocol::message::PeerMessage;
 use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
+use flotilla_protocol::terms::{PackedTerms, Terms};
 use flotilla_protocol::transaction::ShardWrite;
 use flotilla_types::{Feature, Instant, Slot, Transaction};
 use std::sync::Arc;
@@ -23,7 +23,7 @@ impl Node {
     pub(super) fn handle_request(&mut self, waiter: Waiter, mut request: Request) {
         let Node { cx, turn, router, shards, cluster, .. } = self;
         turn.stats.requests += request.count() as u64;
-        if request.call().is_some_and(|call| call.was_held_up) {
+        if waiter.terms.was_held_up {
             cx.note_held_up();
         }
         if cx.is_shutting_down {
@@ -36,7 +36,8 @@ impl Node {
         if !cx.control.allows(Feature::Spaces) {
             request.drop_string_conditions();
         }
-        if (!cx.control.allows(Feature::Calls) && request.is_for_executors())
+        let needs_calls = || request.is_for_executors() || !waiter.terms.is_empty();
+        if (!cx.control.allows(Feature::Calls) && needs_calls())
             || (!cx.control.allows(Feature::Spaces) && request.has_spaces_or_types())
         {
             let detail = Feature::Calls.refusal("this command");
@@ -68,15 +69,7 @@ impl Node {
             }
         }
         match request {
-            Request::Transaction(transaction) => {
-                self.coordinate(waiter, *transaction, Privileges::default())
-            }
-            Request::Privileged(privileges, commit) => match *commit {
-                Request::Transaction(transaction) => {
-                    self.coordinate(waiter, *transaction, privileges)
-                }
-                step => router.send(waiter, step.with_privileges(privileges), shards, cx, turn),
-            },
+            Request::Transaction(transaction) => self.coordinate(waiter, *transaction),
             Request::Call(call) if call.key.is_none() => {
                 router.calls.begin_without_key(waiter, *call, cx, turn)
             }
@@ -100,10 +93,10 @@ impl Node {
         }
     }
 
-    fn coordinate(&mut self, waiter: Waiter, transaction: Transaction, holds: Privileges) {
+    fn coordinate(&mut self, waiter: Waiter, transaction: Transaction) {
         let Node { cx, turn, router, shards, coordinator, .. } = self;
         let has_route = |group| router.route_of(group, shards, cx).is_some();
-        coordinator.begin(waiter, transaction, holds, &has_route, cx, turn);
+        coordinator.begin(waiter, transaction, &has_route, cx, turn);
     }
 
     pub(super) fn pause(&mut self, ms: u32) {
@@ -125,7 +118,7 @@ impl Node {
 
     /// Sends a request to the new owner of its slots: at once if that is known, otherwise with the
     /// next tick.
-    pub(super) fn handle_moved(&mut self, waiter: Waiter, request: Request, released: u64) {
+    pub(super) fn handle_moved(&mut self, mut waiter: Waiter, request: Request, released: u64) {
         let Node { cx, turn, .. } = self;
         let mut migrations = cx.control.layout.migrations.iter().map(|record| record.migration);
         let migration = migrations.find(|migration| migration.number == released);
@@ -138,7 +131,8 @@ impl Node {
 
         let is_local = matches!(waiter.to, ReplyTo::Local(_));
         let has_time = waiter.expires > cx.now.instant + 2 * super::TICK;
-        let retry = if is_local && has_time { for_new_owner(request, waiter.relief) } else { None };
+        let retry =
+            if is_local && has_time { for_new_owner(request, &mut waiter.terms) } else { None };
         let Some(request) = retry else {
             return turn.answer(waiter.to, Reply::Failed(Failure::moved(released)));
         };
@@ -153,18 +147,19 @@ impl Node {
 }
 
 /// The request to route again after its slots have moved. `None`: the client has chosen the shard.
-fn for_new_owner(request: Request, relief: Relief) -> Option<Request> {
-    // A reservation is only valid at its shard.
-    let privileges = Privileges { relief, ..Privileges::default() };
-    match request {
-        Request::Write(_) => Some(request.with_privileges(privileges)),
-        Request::WriteShard(_, ref step) if let ShardWrite::Run(part) = &**step => Some(
-            Request::Transaction(Box::new(part.transaction.clone())).with_privileges(privileges),
-        ),
-        Request::WriteShard(..) | Request::ReadShard(..) | Request::GetBatch(..) => None,
-        Request::Privileged(privileges, commit) => for_new_owner(*commit, privileges.relief),
-        request => Some(request),
-    }
+fn for_new_owner(request: Request, terms: &mut PackedTerms) -> Option<Request> {
+    let commit = match request {
+        Request::Write(_) => request,
+        Request::WriteShard(_, ref step) if let ShardWrite::Run(part) = &**step => {
+            Request::Transaction(Box::new(part.transaction.clone()))
+        }
+        Request::WriteShard(..) | Request::ReadShard(..) | Request::GetBatch(..) => return None,
+        request => return Some(request),
+    };
+    // A reservation is only valid at its shard. If the keys now span shards, the coordinator
+    // handles busy ones.
+    *terms = Terms { relief: terms.relief, ..Terms::default() }.into();
+    Some(commit)
 }
 
 /// The feature without which other nodes cannot decode the action.

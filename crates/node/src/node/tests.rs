@@ -11,6 +11,7 @@ use flotilla_protocol::admin::{AdminAction, AdminRequest};
 use flotilla_protocol::message::{DegradedReason, Forward};
 use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
 use flotilla_protocol::scan::{PageFill, ScanRequest};
+use flotilla_protocol::terms::PackedTerms;
 use flotilla_protocol::transaction::ShardRead;
 use flotilla_protocol::watch::{Filter, Position, WatchRequest};
 use flotilla_state_machine::{GENESIS_START, ReplicaState};
@@ -58,6 +59,7 @@ fn request(reply_id: u64, request: Request) -> Event {
     Event::Request {
         reply_id: ReplyId(reply_id),
         recipient: None,
+        terms: PackedTerms::NONE,
         request,
         expires: at(60).instant,
     }
@@ -149,6 +151,7 @@ impl Alone {
             Event::Request {
                 reply_id: ReplyId(1),
                 recipient: None,
+                terms: PackedTerms::NONE,
                 request,
                 expires: at(60).instant,
             },
@@ -244,6 +247,7 @@ fn each_forwarded_request_is_answered() {
             term: None,
             may_relay: false,
             stamp: None,
+            privileges: Default::default(),
             request: request.clone(),
         };
         alone.node.handle(

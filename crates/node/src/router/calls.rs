@@ -23,7 +23,6 @@ pub(crate) struct Calls {
 #[derive(Debug)]
 struct Running {
     waiter: Waiter,
-    has_receipt: bool,
     /// The shard that it was routed to.
     group: Option<GroupId>,
     /// Since when this node no longer leads that shard.
@@ -46,9 +45,9 @@ impl Calls {
     ) {
         let id = turn.next_number();
         let Waiter { expires, ticket, recipient, .. } = waiter.clone();
-        let RoutedCall { key, body, has_receipt, may_write, .. } = call;
+        let RoutedCall { key, body, may_write } = call;
         let waiter = Waiter { may_write, ..waiter };
-        self.running.insert(id, Running { waiter, has_receipt, group, deposed_at: None });
+        self.running.insert(id, Running { waiter, group, deposed_at: None });
         let link_time = cx.plus_round_trips(Duration::ZERO, COMMIT_ROUND_TRIPS);
         turn.effects.calls.push(CallJob { id, key, body, expires, link_time, ticket, recipient });
     }
@@ -107,14 +106,13 @@ impl Calls {
     }
 
     pub(super) fn give_up_abandoned(&mut self, cx: &Context, turn: &mut Turn) {
-        self.running.retain(|_, Running { waiter, has_receipt, .. }| {
+        self.running.retain(|_, Running { waiter, .. }| {
             // No session ends a call without a key. Once it is dismissed, no commit of it begins.
             let is_dismissed = || {
                 waiter.ticket.is_none() && waiter.has_given_up() && waiter.dismiss_if_abandoned(cx)
             };
             let unknown = || Failure::client_left().with_outcome(Outcome::Unknown);
-            let answer =
-                early_answer(waiter, *has_receipt, cx).or_else(|| is_dismissed().then(unknown));
+            let answer = early_answer(waiter, cx).or_else(|| is_dismissed().then(unknown));
             let Some(failure) = answer else { return true };
             turn.answer(waiter.to, Reply::Failed(failure));
             false

@@ -161,7 +161,7 @@ impl Router {
         turn: &mut Turn,
     ) {
         let group = group_of(&request, cx);
-        if waiter.ticket.is_some_and(|ticket| ticket.group != group) && !request.is_guest() {
+        if waiter.ticket.is_some_and(|ticket| ticket.group != group) && !waiter.terms.is_guest() {
             return turn.moved(waiter, request, 0);
         }
         if waiter.dismiss_if_abandoned(cx) {
@@ -237,6 +237,7 @@ impl Router {
             may_relay: is_relay && !waiter.is_of_peer(),
             ticket: waiter.ticket,
             stamp: needs_stamp.then_some(stamp),
+            privileges: waiter.terms.privileges(),
             request: request.clone(),
         };
         self.next_expiry = self.next_expiry.min(waiter.expires);
@@ -409,12 +410,17 @@ impl Router {
     pub(crate) fn route_again(
         &mut self,
         group: GroupId,
-        waiter: Waiter,
+        mut waiter: Waiter,
         request: Request,
         local: Local,
         cx: &Context,
         turn: &mut Turn,
     ) {
+        waiter.terms.change(|terms| {
+            // It has ended with the leadership.
+            terms.reservation = None;
+            terms.relief = Default::default();
+        });
         match waiter.to {
             ReplyTo::Peer { node, id } => {
                 Router::refuse_as_not_leader(node, id, group, local, cx, turn)
@@ -473,6 +479,7 @@ fn waiter_of(from: NodeId, forward: &Forward, now: Instant) -> Waiter {
     });
     Waiter {
         ticket: forward.ticket,
+        terms: forward.privileges.into(),
         recipient,
         may_write: forward.request.may_change_something(),
         late_arrivals: forward.stamp.map_or(0, |stamp| stamp.refusals),
@@ -486,7 +493,6 @@ fn group_of(request: &Request, cx: &Context) -> GroupId {
         Request::WriteShard(group, _)
         | Request::ReadShard(group, _)
         | Request::GetBatch(group, _) => *group,
-        Request::Privileged(_, step) => group_of(step, cx),
         Request::Call(call) if let Some(key) = &call.key => cx.group_of(key),
         _ => request.key().map_or(GroupId::CONTROL, |key| cx.group_of(key)),
     }

@@ -10,8 +10,8 @@ use flotilla_protocol::request::{Failure, Reply};
 use flotilla_types::{Feature, IdMap, NodeId};
 
 /// The answer to an abandoned request in flight. `None` if it must wait for its outcome.
-pub(super) fn early_answer(waiter: &Waiter, has_receipt: bool, cx: &Context) -> Option<Failure> {
-    if has_receipt {
+pub(super) fn early_answer(waiter: &Waiter, cx: &Context) -> Option<Failure> {
+    if waiter.terms.has_receipt {
         // At format level 2, an unknown outcome makes a connection cancel its call by the receipt.
         return waiter.is_abandoned(cx).then(Failure::leader_changed);
     }
@@ -24,13 +24,8 @@ impl Router {
         self.with_recipients.retain(|id| {
             let Some(sent) = self.forwarded.get_mut(id) else { return false };
             let Forwarded { waiter, node, request, is_departure_reported, .. } = &mut **sent;
-            let has_receipt = request.call().is_some_and(|call| call.has_receipt);
             // A read that has met many conflicts locks its keys like a write.
-            let answer = if request.prepare().is_none() {
-                early_answer(waiter, has_receipt, cx)
-            } else {
-                None
-            };
+            let answer = if request.prepare().is_none() { early_answer(waiter, cx) } else { None };
             if request.call().is_some()
                 && waiter.has_given_up()
                 && cx.control.allows(Feature::Departures)

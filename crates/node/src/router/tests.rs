@@ -179,6 +179,7 @@ fn old_hint_is_not_passed_on() {
         term: None,
         may_relay: false,
         stamp: None,
+        privileges: Default::default(),
         request: get(),
     };
     let sent = test

@@ -82,12 +82,13 @@ impl Router {
         let can_recover = !request.may_change_something()
             || request.is_session_step()
             || waiter.ticket.is_some()
-            || request.call().is_some_and(|call| call.has_receipt);
+            || waiter.terms.has_receipt;
         if can_recover {
             // The node of a relayed request can try another relay.
             let has_relay = || waiter.is_of_peer() || self.route_of(*group, local, cx).is_some();
             return is_superseded
-                || (silence.is_some() && (request.is_guest() || has_other_route() || has_relay()));
+                || (silence.is_some()
+                    && (waiter.terms.is_guest() || has_other_route() || has_relay()));
         }
         // Nothing would stop the executor from committing a call after its client has got an error.
         if !request.is_write() || request.call().is_some() {
@@ -129,7 +130,10 @@ impl Router {
                 *not_before > Instant::ZERO && cx.now.instant < *not_before + RESEND_TIME_MAX;
             let blocks_keys = request.prepare().is_some() || request.is_reservation();
             let must_end = blocks_keys && !(is_paused && request.is_large());
-            waiter.expires <= cx.now.instant || must_end || request.is_watch() || request.is_guest()
+            waiter.expires <= cx.now.instant
+                || must_end
+                || request.is_watch()
+                || waiter.terms.is_guest()
         };
         for (group, parked) in &mut self.parked {
             for late in parked.extract_if(.., is_over) {

@@ -7,6 +7,7 @@ use flotilla_protocol::message::PeerMessage;
 use flotilla_protocol::probes::MachineSample;
 use flotilla_protocol::recipient::Recipient;
 use flotilla_protocol::request::{Failure, Reply, Request};
+use flotilla_protocol::terms::PackedTerms;
 use flotilla_state_machine::{ExpiredKeys, GroupApplied, SharedView, SnapshotRead, ViewRead};
 use flotilla_storage::log::LogEnd;
 use flotilla_storage::store::CheckpointAdvice;
@@ -27,7 +28,13 @@ pub struct Now {
 #[derive(Debug)]
 pub enum Event {
     /// A client's request.
-    Request { reply_id: ReplyId, request: Request, expires: Instant, recipient: Option<Recipient> },
+    Request {
+        reply_id: ReplyId,
+        request: Request,
+        terms: PackedTerms,
+        expires: Instant,
+        recipient: Option<Recipient>,
+    },
     /// The executor has received one of `KeyLoad::PER_SAMPLE` commands, with this first key.
     CommandSampled(Key),
     /// Messages of another node, in order. Without any: a large one is arriving.

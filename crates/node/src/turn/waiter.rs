@@ -6,8 +6,8 @@
 
 use super::Context;
 use super::effect::ReplyTo;
-use flotilla_protocol::call::Relief;
 use flotilla_protocol::recipient::{ClientState, Presence, Recipient, TRUSTED_TIME};
+use flotilla_protocol::terms::PackedTerms;
 use flotilla_types::{Instant, WriteTicket, planted_bug};
 use std::time::Duration;
 
@@ -21,8 +21,8 @@ pub(crate) struct Waiter {
     pub(crate) expires: Instant,
     /// Set if a session waits for a write, on this node or another.
     pub(crate) ticket: Option<WriteTicket>,
-    /// Why its write may pass although space is short.
-    pub(crate) relief: Relief,
+    /// The only copy on this node. They stay with the request wherever it waits.
+    pub(crate) terms: PackedTerms,
     /// `None` for the node's own work.
     pub(crate) recipient: Option<Recipient>,
     /// Whether the client's request may change something.
@@ -39,7 +39,7 @@ impl Waiter {
             to,
             expires,
             ticket: None,
-            relief: Relief::None,
+            terms: PackedTerms::NONE,
             recipient: None,
             may_write: false,
             was_interrupted: false,
@@ -47,9 +47,9 @@ impl Waiter {
         }
     }
 
-    /// The waiter for an attempt or a part of this request. It ends with the same client.
+    /// The waiter for an attempt or a part of this request. It has the same client and terms.
     pub(crate) fn for_step(&self, to: ReplyTo, expires: Instant) -> Waiter {
-        Waiter { to, expires, ticket: None, relief: Relief::None, ..self.clone() }
+        Waiter { to, expires, ticket: None, ..self.clone() }
     }
 
     pub(crate) fn is_of_peer(&self) -> bool {

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use flotilla_api::redis::{ARGUMENTS_MAX, Value};
 use flotilla_commands::{Command, ConnectionCommand, Flags, Invocation, Parsed, PubSubCommand};
 use flotilla_feed::Histories;
-use flotilla_protocol::call::{Privileges, Relief};
+use flotilla_protocol::terms::{Relief, Terms};
 use flotilla_types::{
     Check, Expected, Feature, IdMap, Key, Operation, OperationResult, Space, Transaction,
     planted_bug,
@@ -244,10 +244,7 @@ impl Multi {
             let then = parsed().flat_map(Parsed::operations).cloned().collect();
             let transaction = Transaction { checks: watches.clone(), ..Transaction::of(then) };
             match service
-                .try_transaction(
-                    transaction,
-                    Privileges { relief: session.relief, ..Privileges::default() },
-                )
+                .try_transaction(transaction, Terms { relief: session.relief, ..Terms::default() })
                 .await
                 .map_err(|failure| service.failure_reply(failure))?
             {

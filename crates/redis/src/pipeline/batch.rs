@@ -11,9 +11,9 @@ use flotilla_api::redis::Value;
 use flotilla_commands::{CallRequest, Invocation, Parsed};
 use flotilla_executor::fetch_limit;
 use flotilla_gateway::requests;
-use flotilla_protocol::call::Privileges;
 use flotilla_protocol::request::{Cause, Failure, FailureReason};
 use flotilla_protocol::session::KEPT_BYTES_MAX;
+use flotilla_protocol::terms::Terms;
 use flotilla_types::{Change, Feature, IdMap, Operation, Outcome, Transaction, TransactionResult};
 
 /// A shard may refuse further edits of a transaction one by one, depending on their values.
@@ -159,24 +159,25 @@ impl Batch<'_> {
     async fn try_as_transaction(&self, value_bytes_max: Option<u32>) -> Result<Tried, Failure> {
         let service = self.session.service;
         let transaction = self.transaction();
-        let mut privileges = Privileges { value_bytes_max, ..Privileges::default() };
+        let mut terms = Terms { value_bytes_max, ..Terms::default() };
         let shard = self.members[0].shard;
         if shard.is_none() || self.members.iter().any(|member| member.shard != shard) {
             let count = transaction.then.len();
             if self.writes() && (self.is_joined() || is_small(count, transaction.data_bytes())) {
-                privileges.relief = self.session.relief;
-                return Box::pin(service.try_transaction(transaction, privileges)).await;
+                terms.relief = self.session.relief;
+                return Box::pin(service.try_transaction(transaction, terms)).await;
             }
-            privileges.is_try =
+            terms.is_try =
                 self.is_joined() && count > LOCKED_READS_MAX && service.node.allows(Feature::Calls);
         }
-        let request = if privileges == Privileges::default() {
+        let is_try = terms.is_try;
+        let request = if terms == Terms::default() {
             requests::run(transaction.then)
         } else {
-            requests::transact(transaction).with_privileges(privileges)
+            requests::transact(transaction).with_terms(terms)
         };
         match service.send(request.with_relief(self.session.relief)).await {
-            Err(failure) if privileges.is_try && failure.cause() == Some(Cause::KeysInUse) => {
+            Err(failure) if is_try && failure.cause() == Some(Cause::KeysInUse) => {
                 Ok(Tried::Busy { has_lost: true })
             }
             Err(failure) if failure.lacks_space() && self.is_whole_step() && !self.writes() => {

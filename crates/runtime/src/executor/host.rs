@@ -11,6 +11,7 @@ use flotilla_protocol::databases::Limit;
 use flotilla_protocol::keyspace::SlotMap;
 use flotilla_protocol::recipient::Recipient;
 use flotilla_protocol::request::{Failure, Reply, Request};
+use flotilla_protocol::terms::PackedTerms;
 use flotilla_types::{
     ClusterId, EventClasses, GroupId, IdMap, IdSet, Instant, Key, NodeId, ShardId, Slots, Space,
     Timestamp,
@@ -136,8 +137,8 @@ impl Host for ExecutorHost {
 }
 
 impl Gateway for ExecutorHost {
-    fn send(&self, request: Request, timeout: Duration) -> Pending<Reply> {
-        self.node.send(request, timeout)
+    fn send(&self, request: Request, terms: PackedTerms, timeout: Duration) -> Pending<Reply> {
+        self.node.send(request, terms, timeout)
     }
 
     fn leads(&self, shard: ShardId) -> bool {

@@ -13,6 +13,7 @@ use flotilla_protocol::keyspace::SlotMap;
 use flotilla_protocol::request::{Failure, FailureReason, JoinRequest, Reply, Request};
 use flotilla_protocol::scan::{PageFill, ScanItem, ScanPage, ScanRequest};
 use flotilla_protocol::status::{Figures, Location};
+use flotilla_protocol::terms::PackedTerms;
 use flotilla_protocol::transaction::{Part, ShardRead, ShardReply, Vote};
 use flotilla_types::{
     Change, ClusterId, DatabaseSet, GroupId, Instant, Key, Mutation, MutationResult, NodeId,
@@ -153,7 +154,7 @@ impl Backend for FakeNode {
 }
 
 impl Gateway for FakeNode {
-    fn send(&self, request: Request, _: Duration) -> Pending<Reply> {
+    fn send(&self, request: Request, _: PackedTerms, _: Duration) -> Pending<Reply> {
         let node = self.me.upgrade().unwrap();
         let task = tokio::task::spawn_local(async move { node.serve(request).await });
         Box::pin(async { task.await.unwrap() })

@@ -16,6 +16,7 @@ use flotilla_protocol::keyspace::SlotMap;
 use flotilla_protocol::recipient::Recipient;
 use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
 use flotilla_protocol::sentinel::Observation;
+use flotilla_protocol::terms::PackedTerms;
 use flotilla_redis::sentinel::SentinelNode;
 use flotilla_types::{
     ClusterId, EventClasses, Feature, GroupId, IdSet, Instant, Key, NodeId, PlantedFault, Purpose,
@@ -151,7 +152,6 @@ fn is_sweep(transaction: &Transaction) -> bool {
 fn is_batch_of_pipeline(request: &Request) -> bool {
     let first_key = match request {
         Request::Call(call) if has_several_commands(&call.body) => call.key.as_ref(),
-        Request::Privileged(_, inner) => return is_batch_of_pipeline(inner),
         // Unlike the commit of an executor, it has no checks.
         Request::Transaction(batch) if batch.checks.is_empty() && batch.mutations().count() > 1 => {
             batch.keys().next()
@@ -182,7 +182,7 @@ impl SentinelNode for Port {
 }
 
 impl Gateway for Port {
-    fn send(&self, request: Request, timeout: Duration) -> Pending<Reply> {
+    fn send(&self, request: Request, terms: PackedTerms, timeout: Duration) -> Pending<Reply> {
         if let Some(sweep) = request.transaction().filter(|transaction| is_sweep(transaction)) {
             self.calls.sweeps.borrow_mut().push(sweep.clone());
         }
@@ -199,7 +199,7 @@ impl Gateway for Port {
         }
         // With sessions, the node recovers lost replies. `Services::submit` loses them behind it.
         let loses_reply = !self.allows(Feature::Sessions) && self.should_fail(&request);
-        let reply = self.reactor.send(request, timeout);
+        let reply = self.reactor.send(request, terms, timeout);
         if !loses_reply {
             return reply;
         }

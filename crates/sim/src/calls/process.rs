@@ -9,6 +9,7 @@ use crate::machine::network::HostNumber;
 use crate::reactor::{Output, Reactor};
 use crate::world::{SimEvent, Waiter, World};
 use flotilla_commands::CallLimits;
+use flotilla_commands::CallRequest;
 use flotilla_executor::{Executor, Host, Options};
 use flotilla_gateway::Pending;
 use flotilla_node::{Effects, Event, ReplyId, RowSource, StoreEvent};
@@ -166,8 +167,10 @@ impl World {
         for (_, message) in &effects.messages {
             if let PeerMessage::Forward(forward) = message
                 && let Some(call) = forward.request.call()
-                && let Some(key) = call.ticket_key.as_ref().or(call.key.as_ref())
-                && services.port.abandoned_queues.borrow().contains(key)
+                && !services.port.abandoned_queues.borrow().is_empty()
+                && let Ok(call) = CallRequest::decode(call.body.clone())
+                && let Some(key) = call.ticket_key()
+                && services.port.abandoned_queues.borrow().contains(&key)
             {
                 services
                     .port
@@ -254,7 +257,7 @@ impl World {
 
     fn carry_out(&mut self, host: HostNumber, output: Output) {
         match output {
-            Output::Request(mut request, timeout, recipient, reply) => {
+            Output::Request(mut request, terms, timeout, recipient, reply) => {
                 if self.scenario.has_random_hints && !self.healed {
                     super::hints::scramble(&mut request, &mut self.rng.clients);
                 }
@@ -265,7 +268,13 @@ impl World {
                 let expires = self.hosts[host].clock.now(self.now).instant + timeout;
                 self.deliver(
                     host,
-                    Event::Request { reply_id: ReplyId(reply_id), request, expires, recipient },
+                    Event::Request {
+                        reply_id: ReplyId(reply_id),
+                        request,
+                        terms,
+                        expires,
+                        recipient,
+                    },
                 );
             }
             Output::Answer(id, reply) => {

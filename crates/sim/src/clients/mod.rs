@@ -15,6 +15,7 @@ use crate::world::{Load, SimEvent, Waiter, World};
 use flotilla_node::{Event, ReplyId};
 use flotilla_protocol::request::Reply;
 use flotilla_protocol::scan::ScanRequest;
+use flotilla_protocol::terms::PackedTerms;
 use scans::PendingScan;
 use stale::PendingStaleRead;
 use std::time::Duration;
@@ -60,7 +61,13 @@ impl World {
         let expires = self.hosts[host].clock.now(self.now).instant + timeout;
         self.deliver(
             host,
-            Event::Request { reply_id: ReplyId(reply_id), recipient: None, request, expires },
+            Event::Request {
+                reply_id: ReplyId(reply_id),
+                recipient: None,
+                terms: PackedTerms::NONE,
+                request,
+                expires,
+            },
         );
         self.schedule(timeout + Duration::from_secs(1), SimEvent::TimeOut(reply_id));
     }
@@ -78,7 +85,13 @@ impl World {
         let expires = self.hosts[host].clock.now(self.now).instant + timeout;
         self.deliver(
             host,
-            Event::Request { reply_id: ReplyId(reply_id), recipient: None, request, expires },
+            Event::Request {
+                reply_id: ReplyId(reply_id),
+                recipient: None,
+                terms: PackedTerms::NONE,
+                request,
+                expires,
+            },
         );
         self.schedule(timeout + Duration::from_secs(1), SimEvent::TimeOut(reply_id));
     }
@@ -95,6 +108,7 @@ impl World {
             Event::Request {
                 reply_id: ReplyId(reply_id),
                 recipient: None,
+                terms: PackedTerms::NONE,
                 request: read.request(),
                 expires,
             },

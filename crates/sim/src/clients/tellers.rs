@@ -10,6 +10,7 @@ use crate::world::{Load, SimEvent, Waiter, World};
 use bytes::Bytes;
 use flotilla_node::{Event, ReplyId};
 use flotilla_protocol::request::Reply;
+use flotilla_protocol::terms::PackedTerms;
 use flotilla_state_machine::read::key;
 use flotilla_types::{Key, ReplicaKey, SLOT_COUNT};
 use std::time::Duration;
@@ -49,7 +50,13 @@ impl World {
         let reply_id = self.add_waiter(Waiter::Teller(Box::new(order)), host);
         self.deliver(
             host,
-            Event::Request { reply_id: ReplyId(reply_id), recipient: None, request, expires },
+            Event::Request {
+                reply_id: ReplyId(reply_id),
+                recipient: None,
+                terms: PackedTerms::NONE,
+                request,
+                expires,
+            },
         );
         self.schedule(timeout + Duration::from_secs(1), SimEvent::TimeOut(reply_id));
     }

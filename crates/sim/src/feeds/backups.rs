@@ -16,6 +16,7 @@ use flotilla_feed::{Backup, BackupFormat, Block, End, FeedError, Restore, Sequel
 use flotilla_gateway::Gateway;
 use flotilla_protocol::keyspace::shard_of;
 use flotilla_protocol::request::{Reply, Request};
+use flotilla_protocol::terms::PackedTerms;
 use flotilla_protocol::watch::Position;
 use flotilla_types::{Key, KeyHead, Mutation, Pages, Purpose, Transaction};
 use std::cell::RefCell;
@@ -133,7 +134,12 @@ async fn repeat_sweeps(port: &Port, restored: &Keys, sweeps: Vec<Transaction>) {
             continue;
         }
         if sweep.keys().filter_map(Pages::of_key).any(|(pages, _)| alive.contains(&pages)) {
-            port.send(Request::Transaction(Box::new(sweep)), Duration::from_secs(1)).await;
+            port.send(
+                Request::Transaction(Box::new(sweep)),
+                PackedTerms::NONE,
+                Duration::from_secs(1),
+            )
+            .await;
         }
     }
 }
@@ -213,7 +219,7 @@ async fn expect_closed(port: &Port) -> Result<(), FeedError> {
     } else {
         Request::Write(Mutation::put(intruder(), ""))
     };
-    match port.send(request, Duration::from_secs(1)).await {
+    match port.send(request, PackedTerms::NONE, Duration::from_secs(1)).await {
         Reply::Failed(_) => Ok(()),
         reply => Err(FeedError::Invalid(format!("a client got {reply:?} during a restore"))),
     }

@@ -17,6 +17,7 @@ use flotilla_gateway::{Gateway, Pending};
 use flotilla_node::{Event, ReplyId};
 use flotilla_protocol::keyspace::SlotMap;
 use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
+use flotilla_protocol::terms::PackedTerms;
 use flotilla_types::{ClusterId, GroupId, Instant, NodeId, PlantedFault, Rng, ShardId, Timestamp};
 use std::cell::{Cell, RefCell};
 use std::future::{poll_fn, ready};
@@ -102,13 +103,13 @@ impl Port {
 }
 
 impl Gateway for Port {
-    fn send(&self, request: Request, timeout: Duration) -> Pending<Reply> {
+    fn send(&self, request: Request, terms: PackedTerms, timeout: Duration) -> Pending<Reply> {
         if let Request::WriteShard(..) = request {
             let mut steps = self.steps.borrow_mut();
             steps.push(request.clone());
             let late = steps.get(self.below(3 * steps.len() as u64) as usize);
             if let Some(late) = late {
-                drop(self.reactor.send(late.clone(), timeout));
+                drop(self.reactor.send(late.clone(), PackedTerms::NONE, timeout));
             }
         }
         // A restore point must be correct without the pause too.
@@ -117,7 +118,7 @@ impl Gateway for Port {
         } else {
             request
         };
-        self.reactor.send(request, timeout)
+        self.reactor.send(request, terms, timeout)
     }
 
     fn sleep_until(&self, instant: Instant) -> Pending<()> {
@@ -226,7 +227,7 @@ impl World {
             return result.unwrap_or_else(|detail| self.fail(task.property, detail));
         }
         for output in port.reactor.take_outputs() {
-            let Output::Request(request, timeout, _, promise) = output else {
+            let Output::Request(request, terms, timeout, _, promise) = output else {
                 unreachable!("these clients only send requests")
             };
             let reply_id = self.add_waiter(Waiter::Task(number, promise), host);
@@ -239,6 +240,7 @@ impl World {
                     reply_id: ReplyId(reply_id),
                     recipient: None,
                     request,
+                    terms,
                     expires: self.hosts[host].clock.now(self.now).instant + timeout,
                 },
             );

@@ -14,6 +14,7 @@ use flotilla_feed::{BlockReader, FeedError, FileStep};
 use flotilla_feed::{FileLoad, Phase, Progress};
 use flotilla_gateway::Gateway;
 use flotilla_protocol::request::{Reply, Request};
+use flotilla_protocol::terms::PackedTerms;
 use flotilla_types::Change;
 use flotilla_types::{Key, Mutation, Timestamp};
 use std::cell::Cell;
@@ -164,7 +165,7 @@ async fn delete_all(port: &Port, mut keys: Vec<Key>) {
         port.reconnect().await;
         let delete = |key: Key| {
             let mutation = Mutation::new(key.clone(), Change::Delete);
-            (port.send(Request::Write(mutation), DELETE_TIME_MAX), key)
+            (port.send(Request::Write(mutation), PackedTerms::NONE, DELETE_TIME_MAX), key)
         };
         for (reply, key) in Vec::from_iter(keys.drain(..keys.len().min(64)).map(delete)) {
             if let Reply::Failed(_) = reply.await {

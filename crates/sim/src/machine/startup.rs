@@ -13,6 +13,7 @@ use flotilla_node::boot::{Boot, BootError, BootOptions, BootStep, NewNode, NodeD
 use flotilla_node::config::{LogAtStart, NodeConfig};
 use flotilla_node::{Event, Node, ReplyId, StoreWorker};
 use flotilla_protocol::request::{FailureReason, JoinRequest, NodeProfile, Reply, Request};
+use flotilla_protocol::terms::PackedTerms;
 use flotilla_state_machine::ApplyError;
 use flotilla_storage::disk::SimulatedDisk;
 use flotilla_storage::log::{AppliedIndexes, ClosedLog, LogBatch, LogError, RaftLog, Recovered};
@@ -287,7 +288,13 @@ impl World {
             let expires = self.hosts[member].clock.now(self.now).instant + Duration::from_secs(2);
             self.deliver(
                 member,
-                Event::Request { reply_id: ReplyId(reply_id), recipient: None, request, expires },
+                Event::Request {
+                    reply_id: ReplyId(reply_id),
+                    recipient: None,
+                    terms: PackedTerms::NONE,
+                    request,
+                    expires,
+                },
             );
         }
         // It repeats the request until a member accepts it. A repeated request gets the same

@@ -4,6 +4,7 @@ use super::seconds;
 use flotilla_node::{Event, ReplyId};
 use flotilla_protocol::keyspace::even_range;
 use flotilla_protocol::request::{Reply, Request};
+use flotilla_protocol::terms::PackedTerms;
 use flotilla_sim::calls::Calls;
 use flotilla_sim::machine::network::HostNumber;
 use flotilla_sim::scenario::Scenario;
@@ -49,10 +50,20 @@ pub(super) fn send(
     request: Request,
     timeout: Duration,
 ) -> ReplySlot {
+    send_with_terms(world, host, request, PackedTerms::NONE, timeout)
+}
+
+pub(super) fn send_with_terms(
+    world: &mut World,
+    host: HostNumber,
+    request: Request,
+    terms: PackedTerms,
+    timeout: Duration,
+) -> ReplySlot {
     let slot = ReplySlot::default();
     let reply_id = ReplyId(world.add_waiter(Waiter::Test(slot.clone()), host));
     let expires = world.hosts[host].clock.now(world.now).instant + timeout;
-    world.deliver(host, Event::Request { reply_id, recipient: None, request, expires });
+    world.deliver(host, Event::Request { reply_id, recipient: None, request, terms, expires });
     slot
 }
 

@@ -44,6 +44,7 @@ mod wrong_clock;
 
 use flotilla_node::{Event, ReplyId};
 use flotilla_protocol::request::{Reply, Request};
+use flotilla_protocol::terms::PackedTerms;
 use flotilla_sim::clients::history::Moment;
 use flotilla_sim::machine::network::HostNumber;
 use flotilla_sim::scenario::{Family, Scenario};
@@ -101,7 +102,10 @@ pub(crate) fn request(
     let until = world.now + timeout;
     let expires = world.hosts[number].clock.now(world.now).instant + timeout;
     world.awaited_reply = Some((reply_id.0, None));
-    world.deliver(number, Event::Request { reply_id, recipient: None, request, expires });
+    world.deliver(
+        number,
+        Event::Request { reply_id, recipient: None, terms: PackedTerms::NONE, request, expires },
+    );
     while world.now < until && world.violation.is_none() {
         world.run_until(world.now + Duration::from_millis(5));
         if let Some((_, Some(_))) = &world.awaited_reply {

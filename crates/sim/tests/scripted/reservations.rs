@@ -1,11 +1,12 @@
 //! Reservations delay other writes until their holder commits, and never longer than a second.
 
-use super::driver::{increment_all, key_in, keys_in, quiet, run_for, send, start};
+use super::driver::{increment_all, key_in, keys_in, quiet, run_for, send, send_with_terms, start};
 use super::{GROUP, leader, request, seconds};
 use flotilla_protocol::age::Age;
-use flotilla_protocol::call::{RESERVATION_TIME, ReservationId};
+use flotilla_protocol::call::RESERVATION_TIME;
 use flotilla_protocol::keyspace::{even_range, shard_of};
 use flotilla_protocol::request::{Reply, Request};
+use flotilla_protocol::terms::{Privileges, ReservationId};
 use flotilla_protocol::transaction::{Part, Reserve, ShardRead, ShardReply};
 use flotilla_sim::machine::network::HostNumber;
 use flotilla_sim::world::{ReplySlot, World};
@@ -45,11 +46,12 @@ fn acquire(world: &mut World, host: HostNumber, id: u64, key: &Key) -> Check {
     Check { key: key.clone(), expected }
 }
 
-fn commit(id: u64, checks: &[Check]) -> Request {
+fn commit(world: &mut World, host: HostNumber, id: u64, checks: &[Check]) -> ReplySlot {
     let put = |check: &Check| Operation::Write(Mutation::put(check.key.clone(), "100"));
     let then = checks.iter().map(put).collect();
     let transaction = Transaction { checks: checks.to_vec(), then, ..Transaction::default() };
-    Request::Transaction(Box::new(transaction)).with_privileges(ReservationId(id).into())
+    let terms = Privileges::from(ReservationId(id)).into();
+    send_with_terms(world, host, Request::Transaction(Box::new(transaction)), terms, seconds(5))
 }
 
 fn has_succeeded(reply: &ReplySlot) -> Option<bool> {
@@ -80,7 +82,7 @@ fn holder_sees_earlier_writes_and_commits_before_later_ones() {
             run_for(&mut world, MOMENT);
             assert_eq!(value(&mut world, &key(0)), "1", "reads pass, and writes wait");
 
-            let committed = send(&mut world, host, commit(1, &checks), seconds(5));
+            let committed = commit(&mut world, host, 1, &checks);
             run_for(&mut world, 3 * MOMENT);
             assert_eq!(has_succeeded(&committed), Some(true));
             assert_eq!(value(&mut world, &key(0)), "106");
@@ -116,7 +118,7 @@ fn holders_that_need_each_others_keys_do_not_deadlock() {
     let in_same_shard = keys_in(even_range(0, SHARDS)).nth(1).expect("a key");
     for other in [in_same_shard, key(1)] {
         let checks = [acquire(&mut world, 0, 0, &key(0)), acquire(&mut world, 1, 1, &other)];
-        let commits = [0, 1].map(|id| send(&mut world, id, commit(id as u64, &checks), seconds(5)));
+        let commits = [0, 1].map(|id| commit(&mut world, id, id as u64, &checks));
         run_for(&mut world, 2 * MOMENT);
         let mut results = commits.each_ref().map(has_succeeded);
         results.sort();

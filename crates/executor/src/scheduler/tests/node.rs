@@ -8,12 +8,12 @@ use flotilla_commands::{
 };
 use flotilla_gateway::{Gateway, Pending};
 use flotilla_protocol::call::CallJob;
-use flotilla_protocol::call::Privileges;
 use flotilla_protocol::databases::Limit;
 use flotilla_protocol::keyspace::SlotMap;
 use flotilla_protocol::recipient::{Presence, Recipient};
 use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
 use flotilla_protocol::scan::{ScanItem, ScanPage, ScanRequest};
+use flotilla_protocol::terms::{PackedTerms, Relief, Terms};
 use flotilla_protocol::transaction::{ShardRead, ShardReply, Vote};
 use flotilla_types::*;
 use futures_util::FutureExt;
@@ -75,6 +75,8 @@ pub(super) struct State {
     pub(super) format_level: Option<u32>,
     /// The time by its own clock, until other nodes correct it.
     pub(super) lone_time: Option<Timestamp>,
+    /// Those of `requests`.
+    terms: BTreeMap<u64, PackedTerms>,
     replies: BTreeMap<u64, Reply>,
     answers: BTreeMap<u64, Result<Bytes, Failure>>,
     last_id: u64,
@@ -211,7 +213,8 @@ impl Rig {
             } else if state.is_stuck(&request) {
                 state.requests.insert(id, request);
             } else {
-                let reply = state.serve(&request);
+                let terms = state.terms.remove(&id).unwrap();
+                let reply = state.serve(&request, &terms);
                 state.replies.insert(id, reply);
             }
         }
@@ -294,21 +297,16 @@ impl State {
         keys_of(request).any(|key| self.is_down(slots().shard_of(key).group()))
     }
 
-    fn serve(&mut self, request: &Request) -> Reply {
-        let request = match request {
-            Request::Privileged(privileges, inner) if privileges.reservation.is_some() => {
-                if let Some(hot) = self.hot.clone().filter(|hot| !self.reserved.contains(hot)) {
-                    self.write(&Mutation::new(hot, Change::Increment { by: 1000 }));
-                }
-                return self.execute(inner);
+    fn serve(&mut self, request: &Request, terms: &Terms) -> Reply {
+        if terms.reservation.is_some() {
+            if let Some(hot) = self.hot.clone().filter(|hot| !self.reserved.contains(hot)) {
+                self.write(&Mutation::new(hot, Change::Increment { by: 1000 }));
             }
-            Request::Privileged(Privileges::TRY, inner) => return self.serve(inner),
-            Request::Privileged(_, removal) => removal,
-            _ if self.has_full_disk && request.is_write() => {
-                return Reply::Failed(Failure::not_applied(FailureReason::DiskFull, ""));
-            }
-            _ => request,
-        };
+            return self.execute(request);
+        }
+        if self.has_full_disk && request.is_write() && terms.relief == Relief::None {
+            return Reply::Failed(Failure::not_applied(FailureReason::DiskFull, ""));
+        }
         if request.is_write()
             && let Some(hot) = self.hot.clone()
         {
@@ -452,9 +450,10 @@ impl Node {
 }
 
 impl Gateway for Node {
-    fn send(&self, request: Request, _timeout: Duration) -> Pending<Reply> {
+    fn send(&self, request: Request, terms: PackedTerms, _timeout: Duration) -> Pending<Reply> {
         let id = self.0.borrow_mut().next_id();
         self.0.borrow_mut().requests.insert(id, request);
+        self.0.borrow_mut().terms.insert(id, terms);
         self.until(move |state| match state.answers.remove(&id) {
             Some(answer) => Some(answer.map_or_else(Reply::Failed, Reply::Called)),
             None => state.replies.remove(&id),

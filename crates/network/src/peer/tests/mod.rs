@@ -146,6 +146,7 @@ fn forward(id: u64) -> PeerMessage {
         term: None,
         may_relay: false,
         stamp: None,
+        privileges: Default::default(),
         request,
     })
 }

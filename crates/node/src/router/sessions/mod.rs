@@ -61,7 +61,7 @@ impl Write {
             // finished the transaction, only the session has its results.
             return expires + (expires - self.began) / 9;
         }
-        self.request.answered_by(self.began, expires)
+        self.client.terms.answered_by(self.began, expires)
     }
 }
 
@@ -88,7 +88,7 @@ impl Sessions {
     }
 
     fn open(&mut self, write: Box<Write>, cx: &Context) -> Waiter {
-        let ticket_key = write.request.call().and_then(|call| call.ticket_key.as_ref());
+        let ticket_key = write.client.terms.ticket_key.as_ref();
         let group = ticket_key.map_or_else(|| group_of(&write.request, cx), |key| cx.group_of(key));
         let session = self.by_group.entry(group).or_insert_with(|| {
             let first = cx.config.first_ticket.unwrap_or(cx.now.wall.0.saturating_mul(1_000));
@@ -210,7 +210,9 @@ impl Sessions {
             return turn.answer(write.client.to, Reply::Failed(Failure::client_left()));
         }
         // The connection of a guest sends it again, without its home.
-        if write.request.is_guest() || write.client.expires <= cx.now.instant + ATTEMPT_TIME_MIN {
+        if write.client.terms.is_guest()
+            || write.client.expires <= cx.now.instant + ATTEMPT_TIME_MIN
+        {
             return turn.answer(write.client.to, Reply::Failed(Failure::interrupted()));
         }
         turn.stats.writes_resent += 1;
@@ -250,7 +252,7 @@ impl Sessions {
 
 /// All other steps of shards are safe to repeat.
 pub(super) fn changes_keys(request: &Request) -> bool {
-    match request.without_privileges() {
+    match request {
         Request::Write(_) => true,
         Request::Call(call) => call.may_write,
         _ => request.is_write() && request.transaction().is_some(),

@@ -6,6 +6,7 @@ use crate::turn::event::ReplyId;
 use bytes::{Bytes, BytesMut};
 use flotilla_protocol::call::RoutedCall;
 use flotilla_protocol::session::SessionStep;
+use flotilla_protocol::terms::Terms;
 use flotilla_protocol::transaction::{Part, Prepare, TransactionId};
 use flotilla_types::{Key, Mutation, NodeId, Operation, Transaction};
 
@@ -25,15 +26,18 @@ impl TestSessions {
     }
 
     fn call(&mut self, may_take_items: bool, reply: Reply) -> u64 {
-        let call = RoutedCall {
-            may_take_items,
-            ..RoutedCall::new(Key::new("k").ok(), true, Bytes::new())
-        };
-        self.send(&Request::Call(call.into()), 10, reply)
+        let call = RoutedCall::new(Key::new("k").ok(), true, Bytes::new());
+        let terms = Terms { may_take_items, ..Terms::default() };
+        self.send_with(terms, &Request::Call(call.into()), 10, reply)
     }
 
     fn send(&mut self, request: &Request, expires: u64, reply: Reply) -> u64 {
-        let client = Waiter::new(ReplyTo::Local(ReplyId(1)), at(expires).instant);
+        self.send_with(Terms::default(), request, expires, reply)
+    }
+
+    fn send_with(&mut self, terms: Terms, request: &Request, expires: u64, reply: Reply) -> u64 {
+        let mut client = Waiter::new(ReplyTo::Local(ReplyId(1)), at(expires).instant);
+        client.terms = terms.into();
         let waiter = self.sessions.begin(client, request, &self.cx);
         let number = waiter.ticket.expect("it may write").number;
         self.sessions.handle_reply(SHARD.group, number, reply, &self.cx, &mut self.turn);

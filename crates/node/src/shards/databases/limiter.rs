@@ -3,9 +3,9 @@
 use super::brake::{Brake, Rate};
 use super::victims::{SAMPLE_FACTOR, Victims};
 use crate::turn::Context;
-use flotilla_protocol::call::Relief;
 use flotilla_protocol::databases::{Allowance, Candidate, DatabaseUsage, Limit, WaitCause};
 use flotilla_protocol::request::{Failure, FailureReason, Request};
+use flotilla_protocol::terms::Relief;
 use flotilla_state_machine::read::databases::CandidateSearch;
 use flotilla_types::{
     ByteSize, Edit, Instant, Key, LogIndex, Mutation, Operation, Pages, Slots, Space, Transaction,

@@ -15,11 +15,10 @@ use super::replica::Replica;
 use super::replica::clients::Waiting;
 use super::replica::load::Load;
 use crate::shards::replica::waiting::Wake;
-use crate::turn::effect::Waiter;
 use crate::turn::{Context, ControlGroup, LocalReplica, LocalRequest, Turn};
-use flotilla_protocol::call::{Privileges, Relief, ReservationId};
 use flotilla_protocol::migration::MigrationStep;
 use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
+use flotilla_protocol::terms::{Relief, ReservationId};
 use flotilla_protocol::transaction::{ShardRead, ShardReply, ShardWrite};
 use flotilla_types::{GroupId, Key, NodeId, Term, Timestamp, planted_bug};
 
@@ -108,18 +107,15 @@ impl Shards {
 
     /// Serves a read or a write.
     pub(crate) fn serve(&mut self, request: LocalRequest, cx: &Context, turn: &mut Turn) {
-        let Request::Privileged(privileges, commit) = request.request else {
-            return self.serve_with(request, Privileges::default(), cx, turn);
+        let Some(id) = request.waiter.terms.reservation else {
+            return self.dispatch(request, cx, turn);
         };
-        if let Some(id) = privileges.reservation
-            && let Some(replica) = self.replicas.get_mut(&request.group)
-        {
+        let group = request.group;
+        if let Some(replica) = self.replicas.get_mut(&group) {
             replica.waiting.expect_commit(id, request.waiter.to);
         }
-        self.serve_with(LocalRequest { request: *commit, ..request }, privileges, cx, turn);
-        if let Some(id) = privileges.reservation {
-            self.release(request.group, id, cx, turn);
-        }
+        self.dispatch(request, cx, turn);
+        self.release(group, id, cx, turn);
     }
 
     /// Ends a reservation, unless its commit waits here, and admits the next writes.
@@ -131,16 +127,10 @@ impl Shards {
         }
     }
 
-    fn serve_with(
-        &mut self,
-        request: LocalRequest,
-        privileges: Privileges,
-        cx: &Context,
-        turn: &mut Turn,
-    ) {
+    fn dispatch(&mut self, request: LocalRequest, cx: &Context, turn: &mut Turn) {
         let LocalRequest { group, waiter, request, confirmed_by } = request;
         self.usage.note_arrived(&waiter, &request);
-        let refusal = self.refusal_of_write(group, &request, privileges, cx);
+        let refusal = self.refusal_of_write(group, &request, waiter.terms.relief, cx);
         let Some(replica) = self.replicas.get_mut(&group) else {
             let detail = "the shard's replica left this node";
             return turn.refuse(waiter.to, FailureReason::NotLeader, detail);
@@ -213,7 +203,6 @@ impl Shards {
                     turn.answer(waiter.to, Reply::Failed(failure));
                 }
                 None => {
-                    let waiter = Waiter { relief: privileges.relief, ..waiter };
                     replica.admit(Waiting::Request(waiter, request), &mut self.scans, cx, turn);
                     self.replicas.mark_dirty(group);
                 }
@@ -226,7 +215,6 @@ impl Shards {
             | Request::ClusterStatus
             | Request::Call(_)
             | Request::Ask(_)
-            | Request::Privileged(..)
             | Request::Pause(_) => {
                 let detail = "a shard does not serve such requests";
                 turn.refuse(waiter.to, FailureReason::NotLeader, detail);
@@ -246,7 +234,7 @@ impl Shards {
         &self,
         group: GroupId,
         request: &Request,
-        privileges: Privileges,
+        relief: Relief,
         cx: &Context,
     ) -> Option<Failure> {
         if !request.is_write() {
@@ -277,7 +265,7 @@ impl Shards {
                           `flotilla cluster status`";
             return Some(Failure::not_applied(FailureReason::Damaged, detail));
         }
-        let lacks_room = if privileges.relief == Relief::Removal {
+        let lacks_room = if relief == Relief::Removal {
             self.disk.is_reserve_spent()
         } else {
             self.disk.is_low()

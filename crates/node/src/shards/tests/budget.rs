@@ -2,8 +2,8 @@
 
 use super::*;
 use crate::turn::event::StoreEvent;
-use flotilla_protocol::call::{Privileges, Relief};
 use flotilla_protocol::request::{FailureReason, Reply};
+use flotilla_protocol::terms::{Relief, Terms};
 use flotilla_state_machine::IdempotencyUsage;
 use flotilla_types::{Change, Mutation, Outcome, RequestId, Timestamp};
 
@@ -103,14 +103,16 @@ fn delete_passes_on_a_full_disk_although_the_checkpoint_does_not_end() {
 #[test]
 fn removals_leave_the_end_of_the_reserve_to_deletes() {
     for (is_spent, expected) in [(false, [1, 0, 0]), (true, [1, 1, 0])] {
-        let removal =
-            put(1).with_privileges(Privileges { relief: Relief::Removal, ..Privileges::default() });
         let delete = Request::Write(Mutation::new(Key::new("k").expect("short"), Change::Delete));
-        let refusals = [put(1), removal, delete].map(|request| {
+        let writes = [(put(1), Relief::None), (put(1), Relief::Removal), (delete, Relief::None)];
+        let refusals = writes.map(|(request, relief)| {
             let mut test = TestShards::leading(1, 1 << 20);
             test.shards.handle_disk_room(true, &mut test.turn);
             test.shards.handle_disk_reserve(is_spent);
-            test.serve(0, SHARD.group, request, 8);
+            let mut waiter = Waiter::new(ReplyTo::Local(ReplyId(0)), at(8).instant);
+            waiter.terms = Terms { relief, ..Terms::default() }.into();
+            let request = LocalRequest { group: SHARD.group, waiter, request, confirmed_by: None };
+            test.shards.serve(request, &test.cx, &mut test.turn);
             test.turn.stats.refused
         });
         assert_eq!(refusals, expected);

@@ -12,9 +12,9 @@ use crate::shards::replica::serving::Serving;
 use crate::turn::effect::{ReplyTo, Waiter};
 use crate::turn::{Context, Turn};
 use flotilla_protocol::age::{Age, AgeClock};
-use flotilla_protocol::call::ReservationId;
 use flotilla_protocol::databases::WaitCause;
 use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
+use flotilla_protocol::terms::ReservationId;
 use flotilla_protocol::transaction::{
     Reserve, ShardRead, ShardReply, ShardWrite, TransactionId, WAIT_WITH_LOCKS_MAX,
 };
@@ -450,7 +450,7 @@ impl WaitingRequests {
                 if limiter.delays(request, &|key| self.rewrites.length_of(key), cx) {
                     return Some(Obstacle::Limit(limiter.database, limiter.last_wait()));
                 }
-                if let Some(failure) = limiter.refusal(request, waiter.relief) {
+                if let Some(failure) = limiter.refusal(request, waiter.terms.relief) {
                     return Some(Obstacle::FullQuota(failure));
                 }
             }

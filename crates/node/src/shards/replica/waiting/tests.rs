@@ -11,8 +11,8 @@ use crate::turn::effect::{ReplyTo, Waiter};
 use crate::turn::event::ReplyId;
 use crate::turn::{Context, FollowUp, Turn};
 use flotilla_protocol::age::Age;
-use flotilla_protocol::call::ReservationId;
 use flotilla_protocol::request::{FailureReason, Reply, Request};
+use flotilla_protocol::terms::ReservationId;
 use flotilla_protocol::transaction::{
     Decision, Part, Prepare, Reserve, ShardRead, ShardWrite, TransactionId,
 };
