@@ -180,11 +180,6 @@ impl Request {
     }
 
     #[inline]
-    pub fn is_watch(&self) -> bool {
-        matches!(self.shard_read(), Some(ShardRead::Watch(_)))
-    }
-
-    #[inline]
     pub fn migration_step(&self) -> Option<&MigrationStep> {
         match self {
             Request::WriteShard(_, step) if let ShardWrite::Migrate(step) = &**step => Some(step),

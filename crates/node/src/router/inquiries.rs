@@ -110,6 +110,6 @@ impl Router {
 impl Forwarded {
     /// Whether a client waits for its node as the leader. A relay notices a new leader itself.
     fn waits_at_leader(&self) -> bool {
-        !self.is_relayed && !self.request.is_watch() && self.waiter.to != INQUIRER
+        !self.is_relayed && !self.handling().is_long_poll && self.waiter.to != INQUIRER
     }
 }

@@ -5,6 +5,7 @@
 //! node answered that it did not propose it, or if `sessions` has cancelled the attempt.
 
 mod calls;
+mod handling;
 mod inquiries;
 mod leaders;
 mod merge;
@@ -25,6 +26,7 @@ use flotilla_protocol::recipient::{Presence, Recipient};
 use flotilla_protocol::request::{Cause, Failure, FailureReason, Reply, Request};
 use flotilla_types::failure_detection::PAUSE_MIN;
 use flotilla_types::{Feature, GroupId, IdMap, Instant, NodeId, Outcome, Term, planted_bug};
+use handling::Handling;
 use inquiries::Inquiries;
 pub use merge::merge;
 use questions::Questions;
@@ -131,6 +133,12 @@ struct Forwarded {
     is_departure_reported: bool,
 }
 
+impl Forwarded {
+    fn handling(&self) -> Handling {
+        Handling::of(&self.request, &self.waiter.terms)
+    }
+}
+
 impl Router {
     /// `run` is random.
     pub(crate) fn new(run: u32) -> Router {
@@ -225,8 +233,9 @@ impl Router {
         let id = turn.next_number();
         let LocalReplica { term, voter_term, .. } = local.replica_of(group).unwrap_or_default();
         let expires_in_ms = waiter.expires.saturating_since(cx.now.instant).as_millis() as u32;
+        let handling = Handling::of(&request, &waiter.terms);
         let needs_stamp = waiter.may_write
-            && (sessions::changes_keys(&request) || matches!(request, Request::Admin(_)))
+            && (handling.changes_keys || matches!(request, Request::Admin(_)))
             && cx.control.allows(Feature::Departures);
         let stamp = Stamp { sent_at: cx.now.instant, refusals: waiter.late_arrivals };
         let forward = Forward {
@@ -241,7 +250,7 @@ impl Router {
             request: request.clone(),
         };
         self.next_expiry = self.next_expiry.min(waiter.expires);
-        if waiter.recipient.is_some() && !request.is_watch() {
+        if waiter.recipient.is_some() && !handling.is_long_poll {
             self.with_recipients.push(id);
         }
         let sent = Box::new(Forwarded {

@@ -1,6 +1,7 @@
 //! Requests that get no reply, because a link breaks, their leader is replaced or their time runs
 //! out.
 
+use super::handling::{AtFormerLeader, Handling, WithoutLeader};
 use super::{FORMER_LEADER_TIME, Forwarded, Local, Parked, Router};
 use crate::turn::effect::{ReplyTo, Waiter};
 use crate::turn::{Context, Turn};
@@ -45,8 +46,10 @@ impl Router {
 
     /// Routes the request again if that is safe, and answers with the failure otherwise.
     fn stop_waiting(&mut self, sent: Forwarded, failure: Failure, cx: &Context, turn: &mut Turn) {
+        let mut may_send_again = sent.handling().is_safe_to_repeat;
+        planted_bug!(cx, ForwardedWriteSentAgain, may_send_again = true);
         let Forwarded { waiter, group, request, .. } = sent;
-        if may_send_again(&request, cx) {
+        if may_send_again {
             let waiter = Waiter { was_interrupted: true, ..waiter };
             self.park_or_refuse(group, waiter, request, Instant::ZERO, cx, turn);
         } else {
@@ -59,7 +62,7 @@ impl Router {
         if !std::mem::take(&mut self.has_new_leaders) && all_answer(cx) {
             return;
         }
-        for sent in self.forwarded.values_mut().filter(|sent| !sent.request.is_watch()) {
+        for sent in self.forwarded.values_mut().filter(|sent| !sent.handling().is_long_poll) {
             let replica = local.replica_of(sent.group).unwrap_or_default();
             if replica.term > sent.term && replica.leader.is_some_and(|node| node != sent.node) {
                 sent.superseded_at.get_or_insert(cx.now.instant);
@@ -75,29 +78,29 @@ impl Router {
 
     fn should_leave(&self, sent: &Forwarded, local: Local, cx: &Context) -> bool {
         let now = cx.now.instant;
-        let Forwarded { waiter, node, group, request, .. } = sent;
+        let Forwarded { waiter, node, group, .. } = sent;
         let is_superseded = sent.superseded_at.is_some_and(|at| now >= at + FORMER_LEADER_TIME);
         let silence = cx.peers.unreachable_for(*node, now);
         let has_other_route = || self.leader_of(*group, local, cx) != Some(*node);
-        let can_recover = !request.may_change_something()
-            || request.is_session_step()
-            || waiter.ticket.is_some()
-            || waiter.terms.has_receipt;
-        if can_recover {
-            // The node of a relayed request can try another relay.
-            let has_relay = || waiter.is_of_peer() || self.route_of(*group, local, cx).is_some();
-            return is_superseded
-                || (silence.is_some()
-                    && (waiter.terms.is_guest() || has_other_route() || has_relay()));
-        }
-        // Nothing would stop the executor from committing a call after its client has got an error.
-        if !request.is_write() || request.call().is_some() {
-            return false;
-        }
-        // This costs the client its outcome, so the old leader must be both silent and replaced.
-        match local.replica_of(*group) {
-            Some(_) => is_superseded && silence.is_some(),
-            None => silence >= Some(ELECTION_TIME_MAX) && has_other_route(),
+        let handling = if waiter.ticket.is_some() {
+            AtFormerLeader::Recovers
+        } else {
+            sent.handling().at_former_leader
+        };
+        match handling {
+            AtFormerLeader::Recovers => {
+                // The node of a relayed request can try another relay.
+                let has_relay =
+                    || waiter.is_of_peer() || self.route_of(*group, local, cx).is_some();
+                let has_way_out = || waiter.terms.is_guest() || has_other_route() || has_relay();
+                is_superseded || (silence.is_some() && has_way_out())
+            }
+            // The old leader must be both silent and replaced.
+            AtFormerLeader::LosesOutcome => match local.replica_of(*group) {
+                Some(_) => is_superseded && silence.is_some(),
+                None => silence >= Some(ELECTION_TIME_MAX) && has_other_route(),
+            },
+            AtFormerLeader::Stays => false,
         }
     }
 
@@ -122,18 +125,16 @@ impl Router {
     }
 
     fn expire_parked(&mut self, cx: &Context, turn: &mut Turn) {
-        // A prepare or a reservation does not wait for a leader, because it blocks keys of other
-        // shards. A watch has other shards too, and a guest needs no home.
         let is_over = |Parked { waiter, request, not_before }: &mut Parked| {
             // The large parts of one transaction may not fit into a link together, in any attempt.
             let is_paused =
                 *not_before > Instant::ZERO && cx.now.instant < *not_before + RESEND_TIME_MAX;
-            let blocks_keys = request.prepare().is_some() || request.is_reservation();
-            let must_end = blocks_keys && !(is_paused && request.is_large());
-            waiter.expires <= cx.now.instant
-                || must_end
-                || request.is_watch()
-                || waiter.terms.is_guest()
+            let may_wait = match Handling::of(request, &waiter.terms).without_leader {
+                WithoutLeader::Waits => true,
+                WithoutLeader::WaitsOnlyForLink => is_paused && request.is_large(),
+                WithoutLeader::Fails => false,
+            };
+            waiter.expires <= cx.now.instant || !may_wait
         };
         for (group, parked) in &mut self.parked {
             for late in parked.extract_if(.., is_over) {
@@ -153,10 +154,9 @@ impl Router {
             return;
         }
         let is_over = |sent: &Forwarded| {
-            // A coordinator, an executor or a watch can ask the next leader instead.
+            // A task, such as a coordinator, can ask the next leader instead.
             let can_switch = matches!(sent.waiter.to, ReplyTo::Task { .. })
-                || sent.request.is_watch()
-                || sent.request.is_reservation();
+                || sent.handling().leaves_silent_leader;
             sent.waiter.expires <= now || (can_switch && !cx.is_reachable(sent.node))
         };
         for (_, late) in self.forwarded.extract_if(.., |_, sent| is_over(sent)) {
@@ -180,12 +180,6 @@ pub(super) fn refuse(waiter: &Waiter, request: &Request, mut failure: Failure, t
         failure.outcome = Outcome::Unknown;
     }
     turn.answer(waiter.to, Reply::Failed(failure));
-}
-
-/// Whether a request that may have arrived is safe to repeat.
-fn may_send_again(request: &Request, cx: &Context) -> bool {
-    planted_bug!(cx, ForwardedWriteSentAgain, return true);
-    !request.is_write() || request.is_session_step()
 }
 
 fn all_answer(cx: &Context) -> bool {

@@ -17,6 +17,7 @@ mod session;
 mod tests;
 
 use super::group_of;
+use super::handling::Handling;
 use crate::turn::effect::{ReplyTo, Waiter};
 use crate::turn::{Context, FollowUp, Turn};
 use flotilla_protocol::request::Cause;
@@ -72,8 +73,9 @@ impl Sessions {
 
     /// Returns the waiter with which the request must be routed.
     pub(super) fn begin(&mut self, client: Waiter, request: &Request, cx: &Context) -> Waiter {
-        let needs_ticket =
-            client.ticket.is_none() && changes_keys(request) && !is_covered_by_calls(request);
+        let needs_ticket = client.ticket.is_none()
+            && Handling::of(request, &client.terms).changes_keys
+            && !is_covered_by_calls(request);
         if !needs_ticket || !cx.control.allows(Feature::Sessions) {
             return client;
         }
@@ -247,15 +249,6 @@ impl Sessions {
             }
             true
         });
-    }
-}
-
-/// All other steps of shards are safe to repeat.
-pub(super) fn changes_keys(request: &Request) -> bool {
-    match request {
-        Request::Write(_) => true,
-        Request::Call(call) => call.may_write,
-        _ => request.is_write() && request.transaction().is_some(),
     }
 }
 

@@ -1,6 +1,7 @@
 //! The clients that wait for one replica: for a proposal, for a commit, or for a read.
 
 use super::touched_keys::{KeyBit, TouchedKeys};
+use crate::shards::replica::kinds::{ShardRequest, WriteRequest};
 use crate::shards::replica::waiting::rewrites::Cost;
 use crate::turn::Turn;
 use crate::turn::effect::Waiter;
@@ -21,7 +22,7 @@ const IDLE_CAPACITY: usize = 64;
 #[derive(Clone, Debug)]
 #[expect(clippy::large_enum_variant, reason = "requests are the usual case")]
 pub(crate) enum Waiting {
-    Request(Waiter, Request),
+    Request(Waiter, ShardRequest),
     /// The shard's share of a part of a scan. If it cannot be read, the part itself notices.
     Scan {
         part: u64,
@@ -55,7 +56,7 @@ impl Waiting {
     /// Sends it to the shard's leader. For scans, see `ScanParts::refuse`.
     pub(crate) fn route(self, group: GroupId, turn: &mut Turn) {
         if let Waiting::Request(waiter, request) = self {
-            turn.route(group, waiter, request);
+            turn.route(group, waiter, request.into_request());
         }
     }
 }
@@ -64,7 +65,7 @@ impl Waiting {
 #[derive(Debug)]
 struct Pending {
     waiter: Waiter,
-    request: Request,
+    request: WriteRequest,
     cost: Cost,
     /// Set at the first tick.
     refuse_at: Option<Instant>,
@@ -108,7 +109,7 @@ impl Clients {
         self.in_flight
     }
 
-    pub(crate) fn add_write(&mut self, waiter: Waiter, request: Request, cost: Cost) {
+    pub(crate) fn add_write(&mut self, waiter: Waiter, request: WriteRequest, cost: Cost) {
         self.in_flight.include(cost);
         let is_refusable = request.prepare().is_none();
         self.pending.push(Pending { waiter, request, cost, refuse_at: None, is_refusable });
@@ -144,7 +145,7 @@ impl Clients {
     /// The writes that wait here and can still be refused as not applied.
     pub(super) fn refusable_writes(&self) -> impl Iterator<Item = (&Waiter, &Request)> {
         let pending = self.pending.iter().filter(|write| write.is_refusable);
-        pending.map(|write| (&write.waiter, &write.request))
+        pending.map(|write| (&write.waiter, &*write.request))
     }
 
     /// Removes those of the refusable writes for which `refuse` returns true.
@@ -164,12 +165,7 @@ impl Clients {
                 return count;
             }
             entry.set_ticket(waiter.ticket);
-            let is_added = match request {
-                Request::Write(mutation) => entry.push(mutation),
-                Request::WriteShard(_, step) => entry.push_step(step),
-                _ => unreachable!("only writes are pending"),
-            };
-            if !is_added {
+            if !request.add_to(entry) {
                 return count;
             }
         }
@@ -220,7 +216,7 @@ impl Clients {
     pub(super) fn route_pending(&mut self, group: GroupId, turn: &mut Turn) {
         for Pending { waiter, request, cost, .. } in self.pending.drain(..) {
             self.in_flight.exclude(cost);
-            turn.route(group, waiter, request);
+            turn.route(group, waiter, request.into_request());
         }
     }
 

@@ -6,6 +6,7 @@ pub(crate) mod clients;
 mod election;
 #[cfg(test)]
 mod for_tests;
+pub(crate) mod kinds;
 pub(crate) mod leader;
 pub(crate) mod load;
 mod ownership;

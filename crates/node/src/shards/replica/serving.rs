@@ -4,6 +4,7 @@ use super::Replica;
 use crate::shards::databases::limiter::Limiter;
 use crate::shards::replica::applied::Applied;
 use crate::shards::replica::clients::Clients;
+use crate::shards::replica::kinds::{Query, ReadRequest};
 use crate::shards::replica::ownership::Hold;
 use crate::shards::replica::waiting::WaitingRequests;
 use crate::shards::replica::waiting::locks::Locks;
@@ -12,7 +13,7 @@ use crate::shards::requests::expiry::Expiry;
 use crate::shards::requests::scan::ScanParts;
 use crate::shards::watch::history::History;
 use crate::time::leader_clock::LeaderClock;
-use crate::turn::effect::{ReadJob, ReplyTo, StoreJob, Waiter};
+use crate::turn::effect::{ReadJob, StoreJob, Waiter};
 use crate::turn::{Context, Turn};
 use flotilla_consensus::{Group, RaftRole};
 use flotilla_protocol::counts::Size;
@@ -20,11 +21,9 @@ use flotilla_protocol::migration::Phase;
 use flotilla_protocol::ownership::Ownership;
 use flotilla_protocol::request::Reply;
 use flotilla_protocol::restore::ShardState;
-use flotilla_protocol::transaction::{ShardRead, ShardReply};
-use flotilla_state_machine::PageJob;
+use flotilla_protocol::transaction::ShardReply;
 use flotilla_storage::store::layout::RowPrefix;
 use flotilla_types::{Key, ReplicaKey};
-use std::sync::Arc;
 
 /// Borrows them apart from the [`WaitingRequests`], which decide when that is.
 pub(super) struct Serving<'a> {
@@ -86,16 +85,6 @@ impl Serving<'_> {
         }
     }
 
-    /// Serves a confirmed get.
-    pub(super) fn get(&self, waiter: Waiter, key: Key, turn: &mut Turn) {
-        self.begin_read(self.read_job(waiter, key), turn);
-    }
-
-    pub(super) fn get_batch(&self, waiter: Waiter, keys: Arc<[Key]>, turn: &mut Turn) {
-        let first = self.read_job(waiter, keys[0].clone());
-        self.begin_read(ReadJob { batch: Some(keys), ..first }, turn);
-    }
-
     fn begin_read(&self, mut job: ReadJob, turn: &mut Turn) {
         if self.applied.index() < self.group.commit() {
             let passed = self.clients.time_passed_by(job.keys(), self.applied.index(), self.group);
@@ -104,33 +93,42 @@ impl Serving<'_> {
         turn.effects.reads.push(job);
     }
 
-    /// The caller serves reservations and the state, because they depend on the locks.
-    pub(super) fn read_shard(
+    /// Serves a read that has passed the locks.
+    #[inline]
+    pub(super) fn read(
         &mut self,
-        to: ReplyTo,
-        read: Arc<ShardRead>,
+        waiter: Waiter,
+        read: ReadRequest,
+        locks: &Locks,
         cx: &Context,
         turn: &mut Turn,
     ) {
-        let replica = self.key;
-        let page = |job| StoreJob::ReadPage { to, replica, job: Box::new(job) };
-        let jobs = &mut turn.effects.store;
-        match &*read {
-            ShardRead::Part { .. } => {
-                jobs.push(StoreJob::ReadPart { to, replica, read, now: self.time(cx) })
+        let (to, replica) = (waiter.to, self.key);
+        match read.into_query() {
+            Query::Get(key) => self.begin_read(self.read_job(waiter, key), turn),
+            Query::Batch(keys) => {
+                let first = self.read_job(waiter, keys[0].clone());
+                self.begin_read(ReadJob { batch: Some(keys), ..first }, turn);
             }
-            ShardRead::List(request) => jobs.push(page(PageJob::List(request.clone()))),
-            ShardRead::Deadlines(request) => jobs.push(page(PageJob::Deadlines(request.clone()))),
-            ShardRead::Sizes(after) => jobs.push(page(PageJob::Sizes(after.clone()))),
-            ShardRead::Page(request) => self.read_page(to, request, cx, turn),
-            _ if self.ownership.is_recovered => {
+            Query::Part(read) => turn.effects.store.push(StoreJob::ReadPart {
+                to,
+                replica,
+                read,
+                now: self.time(cx),
+            }),
+            Query::Rows(job) => turn.effects.store.push(StoreJob::ReadPage { to, replica, job }),
+            Query::MigrationPage(request) => self.read_page(to, &request, cx, turn),
+            Query::State => turn.answer(to, Reply::Shard(ShardReply::State(self.state(locks)))),
+            Query::Count | Query::Counts if self.ownership.is_recovered => {
                 turn.answer(to, Reply::Shard(ShardReply::Uncounted))
             }
-            ShardRead::Counts(_) => {
+            Query::Count => {
+                turn.answer(to, Reply::Shard(ShardReply::Count(self.own_size().by_database()[0])))
+            }
+            Query::Counts => {
                 let counts = Box::new(self.own_size().by_database());
                 turn.answer(to, Reply::Shard(ShardReply::Counts(counts)))
             }
-            _ => turn.answer(to, Reply::Shard(ShardReply::Count(self.own_size().by_database()[0]))),
         }
     }
 

@@ -3,13 +3,13 @@
 use super::Replica;
 use crate::shards::replica::applied::Applied;
 use crate::shards::replica::clients::Waiting;
+use crate::shards::replica::kinds::WriteRequest;
 use crate::shards::replica::serving::Serving;
 use crate::time::leader_clock::Clocks;
 use crate::turn::Context;
 use flotilla_protocol::request::Request;
-use flotilla_protocol::transaction::{Prepare, ShardRead, ShardWrite};
-use flotilla_types::{Operation, Timestamp};
-use std::sync::Arc;
+use flotilla_protocol::transaction::ShardRead;
+use flotilla_types::Timestamp;
 
 impl Replica {
     /// The time for an entry that is proposed now. 0 if the node's time is not known.
@@ -74,33 +74,13 @@ impl Serving<'_> {
     }
 
     /// Turns absolute deadlines into TTLs if the shard is ahead. It would delete their keys early.
-    pub(crate) fn adapt_deadlines(&self, request: &mut Request, cx: &Context) {
-        if !request.has_mutation(|mutation| mutation.deadline().is_some()) {
+    pub(crate) fn adapt_deadlines(&self, write: &mut WriteRequest, cx: &Context) {
+        if !write.has_mutation(|mutation| mutation.deadline().is_some()) {
             return;
         }
         let time = cx.time();
-        if self.leader_clock.time(clocks(self.applied, time, cx)) == time {
-            return;
-        }
-        match request {
-            // The retry of a mutation is recognized by its bytes.
-            Request::Write(mutation) if mutation.request_id.is_none() => {
-                mutation.make_deadline_relative(time)
-            }
-            Request::WriteShard(_, step) => {
-                let (ShardWrite::Run(part) | ShardWrite::Prepare(Prepare { part, .. })) =
-                    Arc::make_mut(step)
-                else {
-                    return;
-                };
-                let transaction = &mut part.transaction;
-                for operation in transaction.then.iter_mut().chain(&mut transaction.otherwise) {
-                    if let Operation::Write(mutation) = operation {
-                        mutation.make_deadline_relative(time);
-                    }
-                }
-            }
-            _ => {}
+        if self.leader_clock.time(clocks(self.applied, time, cx)) != time {
+            write.make_deadlines_relative(time);
         }
     }
 }

@@ -100,7 +100,7 @@ mod tests {
         for (index, write) in
             [(5, put("a")), (6, put("b")), (7, migrate), (8, put("b")), (10, put("b"))]
         {
-            clients.add_write(waiter.clone(), write, Default::default());
+            clients.add_write(waiter.clone(), write.into(), Default::default());
             clients.note_proposed(1, LogIndex(index), Term(2), Timestamp(0), 0);
         }
         let needed = |name, commit, term| {

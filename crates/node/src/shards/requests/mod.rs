@@ -13,8 +13,10 @@ pub(crate) mod writes;
 use super::Shards;
 use super::replica::Replica;
 use super::replica::clients::Waiting;
+use super::replica::kinds::{Arrival, Hint, ShardRequest};
 use super::replica::load::Load;
 use crate::shards::replica::waiting::Wake;
+use crate::turn::effect::ReplyTo;
 use crate::turn::{Context, ControlGroup, LocalReplica, LocalRequest, Turn};
 use flotilla_protocol::migration::MigrationStep;
 use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
@@ -139,62 +141,8 @@ impl Shards {
             self.transfers.note_served(cx.now.instant);
             replica.add_load_of(&request);
         }
-        match request {
-            Request::GetStale { key } => {
-                replica.serve_stale(waiter, key, &mut self.scans, cx, turn)
-            }
-            Request::ReadShard(_, ref read) if let ShardRead::SaveCursor(slots, key) = &**read => {
-                let cursor = self.cursors.save(group, (*slots, key.clone()), turn.next_number());
-                self.cursors.trim(cx.config.memory.cursor_bytes());
-                turn.answer(waiter.to, Reply::Shard(ShardReply::Cursor(cursor)));
-            }
-            Request::ReadShard(_, ref read) if let ShardRead::LoadCursor(cursor) = **read => {
-                let position = self.cursors.load(group, cursor);
-                turn.answer(waiter.to, Reply::Shard(ShardReply::Position(position)));
-            }
-            Request::ReadShard(_, ref read) if let ShardRead::Watch(watch) = &**read => {
-                self.watches.add(waiter.to, watch.clone(), cx, turn)
-            }
-            Request::ReadShard(..) if request.is_reservation() => {
-                replica.admit(Waiting::Request(waiter, request), &mut self.scans, cx, turn);
-                self.replicas.mark_dirty(group);
-            }
-            Request::ReadShard(_, ref read) if let ShardRead::Peek(part) = &**read => {
-                let read = ShardRead::Part { part: part.clone(), known: None };
-                let read = Waiting::Request(waiter, Request::ReadShard(group, read.into()));
-                replica.admit(read, &mut self.scans, cx, turn);
-            }
-            Request::ReadShard(_, ref read) if let ShardRead::OfferHome(offer) = &**read => {
-                let known = Box::new(homes::merge(&mut self.homes, offer.clone(), cx));
-                let clock = replica.waiting.age_at(cx.now.instant);
-                turn.answer(waiter.to, Reply::Shard(ShardReply::Home(clock, known)));
-            }
-            Request::ReadShard(_, ref read) if let ShardRead::Renew(id) = **read => {
-                replica.waiting.renew_reservation(id, cx);
-                turn.answer(waiter.to, Reply::Absent);
-            }
-            Request::ReadShard(_, ref read) if let ShardRead::Release(id) = **read => {
-                self.release(group, id, cx, turn);
-                turn.answer(waiter.to, Reply::Absent);
-            }
-            Request::Get { .. } | Request::GetBatch(..) | Request::ReadShard(..) => {
-                planted_bug!(cx, StartNotConfirmed, {
-                    if let Some(ShardRead::State(slots)) = request.shard_read()
-                        && replica.ownership().covers(*slots)
-                    {
-                        let state = ShardReply::State(replica.unconfirmed_state(&mut self.scans));
-                        return turn.answer(waiter.to, Reply::Shard(state));
-                    }
-                });
-                let read = Waiting::Request(waiter, request);
-                if replica.is_confirmed_by(confirmed_by, cx) && replica.may_serve_reads(cx) {
-                    replica.read_at(replica.group.commit(), read, &mut self.scans, cx, turn);
-                } else {
-                    replica.clients.add_read(read);
-                    self.reads.note_waiting(group);
-                }
-            }
-            Request::Write(_) | Request::WriteShard(..) => match refusal {
+        match Arrival::of(request) {
+            Arrival::Write(write) => match refusal {
                 Some(failure) => {
                     if matches!(failure.reason, FailureReason::DiskFull | FailureReason::Overloaded)
                     {
@@ -203,23 +151,80 @@ impl Shards {
                     turn.answer(waiter.to, Reply::Failed(failure));
                 }
                 None => {
-                    replica.admit(Waiting::Request(waiter, request), &mut self.scans, cx, turn);
+                    let write = Waiting::Request(waiter, ShardRequest::Write(write));
+                    replica.admit(write, &mut self.scans, cx, turn);
                     self.replicas.mark_dirty(group);
                 }
             },
-            // No node of this version sends these to a shard.
-            Request::Transaction(_)
-            | Request::Scan(_)
-            | Request::Join(_)
-            | Request::Admin(_)
-            | Request::ClusterStatus
-            | Request::Call(_)
-            | Request::Ask(_)
-            | Request::Pause(_) => {
+            Arrival::Read(read) => {
+                let read = ShardRequest::Read(read);
+                planted_bug!(cx, StartNotConfirmed, {
+                    if let Some(ShardRead::State(slots)) = read.shard_read()
+                        && replica.ownership().covers(*slots)
+                    {
+                        let state = ShardReply::State(replica.unconfirmed_state(&mut self.scans));
+                        return turn.answer(waiter.to, Reply::Shard(state));
+                    }
+                });
+                let read = Waiting::Request(waiter, read);
+                if replica.is_confirmed_by(confirmed_by, cx) && replica.may_serve_reads(cx) {
+                    replica.read_at(replica.group.commit(), read, &mut self.scans, cx, turn);
+                } else {
+                    replica.clients.add_read(read);
+                    self.reads.note_waiting(group);
+                }
+            }
+            Arrival::Peek(read) => {
+                let read = Waiting::Request(waiter, ShardRequest::Read(read));
+                replica.admit(read, &mut self.scans, cx, turn);
+            }
+            Arrival::Reserve(reserve) => {
+                let reserve = Waiting::Request(waiter, ShardRequest::Reserve(reserve));
+                replica.admit(reserve, &mut self.scans, cx, turn);
+                self.replicas.mark_dirty(group);
+            }
+            Arrival::StaleGet(key) => replica.serve_stale(waiter, key, &mut self.scans, cx, turn),
+            Arrival::Watch(watch) => self.watches.add(waiter.to, watch, cx, turn),
+            Arrival::Hint(hint) => self.serve_hint(group, waiter.to, hint, cx, turn),
+            Arrival::Misdirected => {
                 let detail = "a shard does not serve such requests";
                 turn.refuse(waiter.to, FailureReason::NotLeader, detail);
             }
         }
+    }
+
+    fn serve_hint(
+        &mut self,
+        group: GroupId,
+        to: ReplyTo,
+        hint: Hint,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
+        let replica = self.replicas.get_mut(&group).expect("the caller has found it");
+        let reply = match hint {
+            Hint::SaveCursor(slots, key) => {
+                let cursor = self.cursors.save(group, (slots, key), turn.next_number());
+                self.cursors.trim(cx.config.memory.cursor_bytes());
+                Reply::Shard(ShardReply::Cursor(cursor))
+            }
+            Hint::LoadCursor(cursor) => {
+                Reply::Shard(ShardReply::Position(self.cursors.load(group, cursor)))
+            }
+            Hint::OfferHome(offer) => {
+                let known = Box::new(homes::merge(&mut self.homes, offer, cx));
+                Reply::Shard(ShardReply::Home(replica.waiting.age_at(cx.now.instant), known))
+            }
+            Hint::Renew(id) => {
+                replica.waiting.renew_reservation(id, cx);
+                Reply::Absent
+            }
+            Hint::Release(id) => {
+                self.release(group, id, cx, turn);
+                Reply::Absent
+            }
+        };
+        turn.answer(to, reply);
     }
 
     /// Whether this node leads the control group, and has applied the commands of earlier leaders.

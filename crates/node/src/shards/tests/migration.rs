@@ -94,7 +94,7 @@ fn recovered_shard_does_not_count_rows_that_may_be_foreign() {
         let waiter = Waiter::new(ReplyTo::Local(ReplyId(1)), at(9).instant);
         let count = Waiting::Request(
             waiter,
-            Request::ReadShard(SHARD.group, ShardRead::Count(Slots::ALL).into()),
+            Request::ReadShard(SHARD.group, ShardRead::Count(Slots::ALL).into()).into(),
         );
         let replica = test.shards.replicas.get_mut(&SHARD.group).expect("it is here");
         replica.admit(count, &mut test.shards.scans, &test.cx, &mut test.turn);

@@ -359,7 +359,7 @@ fn get_uses_the_time_of_the_committed_entries_that_it_passes() {
         test.propose(1);
         let put = Mutation::put(Key::new("other").expect("short"), "v");
         let clients = &mut test.shard().clients;
-        clients.add_write(waiter.clone(), Request::Write(put), Default::default());
+        clients.add_write(waiter.clone(), Request::Write(put).into(), Default::default());
         clients.note_proposed(1, LogIndex(index), Term(2), Timestamp(100 * index), 0);
     }
     test.handle_raft(SHARD.group, accepted(2, 3));

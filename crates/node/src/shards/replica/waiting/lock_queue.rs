@@ -8,6 +8,7 @@
 use super::WaitingRequests;
 use super::locks::{Holder, LOCKS_FULL};
 use crate::shards::replica::clients::{NOT_CONFIRMED, Waiting};
+use crate::shards::replica::kinds::{ShardRequest, WriteRequest};
 use crate::shards::replica::serving::Serving;
 use crate::turn::effect::{ReplyTo, Waiter};
 use crate::turn::{Context, Turn};
@@ -16,7 +17,7 @@ use flotilla_protocol::databases::WaitCause;
 use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
 use flotilla_protocol::terms::ReservationId;
 use flotilla_protocol::transaction::{
-    Reserve, ShardRead, ShardReply, ShardWrite, TransactionId, WAIT_WITH_LOCKS_MAX,
+    Reserve, ShardRead, ShardWrite, TransactionId, WAIT_WITH_LOCKS_MAX,
 };
 use flotilla_protocol::watch::{ListRequest, Spaces};
 use flotilla_types::{Instant, Key, KeyRange, Space, planted_bug};
@@ -66,7 +67,7 @@ impl LockQueue {
 
     pub(crate) fn requests(&self) -> impl Iterator<Item = (&Waiter, &Request)> {
         self.entries.iter().filter_map(|entry| match &entry.waiting {
-            Waiting::Request(waiter, request) => Some((waiter, request)),
+            Waiting::Request(waiter, request) => Some((waiter, &**request)),
             Waiting::Scan { .. } => None,
         })
     }
@@ -173,7 +174,7 @@ fn is_read_of_client(waiting: &Waiting) -> bool {
     }
 }
 
-pub(super) fn aged_reservation(request: &Request) -> Option<&Reserve> {
+fn aged_reservation(request: &Request) -> Option<&Reserve> {
     if let ShardRead::ReserveByAge(reserve) = request.shard_read()? { Some(reserve) } else { None }
 }
 
@@ -181,6 +182,11 @@ pub(super) fn aged_reservation(request: &Request) -> Option<&Reserve> {
 fn is_try(waiting: &Waiting) -> bool {
     let Waiting::Request(_, request) = waiting else { return false };
     request.prepare().is_some_and(|prepare| !prepare.may_wait)
+}
+
+fn is_batch_of_gets(waiting: &Waiting) -> bool {
+    let Waiting::Request(_, request) = waiting else { return false };
+    matches!(**request, Request::GetBatch(..))
 }
 
 pub(super) fn decided_by(request: &Request) -> Option<TransactionId> {
@@ -348,9 +354,8 @@ impl WaitingRequests {
         {
             return Verdict::Refuse(Failure::client_left());
         }
-        if let Waiting::Request(Waiter { to: ReplyTo::Peer { node, .. }, .. }, request) =
-            &entry.waiting
-            && request.is_reservation()
+        if let Waiting::Request(waiter, ShardRequest::Reserve(_)) = &entry.waiting
+            && let ReplyTo::Peer { node, .. } = &waiter.to
             && !cx.is_reachable(*node)
         {
             let detail = "the shard's leader has lost the node that asked for the keys";
@@ -365,8 +370,8 @@ impl WaitingRequests {
             return Verdict::Route;
         }
         // Its successors were not prepared when the get was confirmed, so the get can go first.
-        if let (Obstacle::Holder(holder), Waiting::Request(_, Request::Get { .. })) =
-            (&obstacle, &waiting)
+        if let (Obstacle::Holder(holder), Waiting::Request(_, request)) = (&obstacle, &*waiting)
+            && let Request::Get { .. } = **request
             && *awaited.get_or_insert(holder.id) != holder.id
         {
             return Verdict::Run;
@@ -374,11 +379,7 @@ impl WaitingRequests {
         let is_try = is_try(waiting);
         let may_wait = match obstacle {
             // Its keys then get their own requests, so that only the locked ones wait.
-            Obstacle::Holder(_) | Obstacle::Hold
-                if matches!(waiting, Waiting::Request(_, Request::GetBatch(..))) =>
-            {
-                false
-            }
+            Obstacle::Holder(_) | Obstacle::Hold if is_batch_of_gets(waiting) => false,
             // Its locks in higher shards could block the transactions that a release waits for.
             Obstacle::Hold if is_try => {
                 return Verdict::Refuse(Obstacle::Queue.failure());
@@ -458,7 +459,7 @@ impl WaitingRequests {
                 planted_bug!(cx, ReleaseIgnoresLocks, return None);
                 return self.locks.holder_in_slots(slots).map(Obstacle::Holder);
             }
-            match request {
+            match &**request {
                 // A get is confirmed and up to date, so it can go before any transaction that is
                 // not prepared here.
                 Request::Get { .. } | Request::GetBatch(..) => {
@@ -561,14 +562,16 @@ impl WaitingRequests {
                 return shard.scans.finish(part, Err((Failure::moved(released), None)), turn);
             }
             Waiting::Request(waiter, request) if !shard.has_slots_of(&request, cx) => {
-                return turn.moved(waiter, request, released);
+                return turn.moved(waiter, request.into_request(), released);
             }
             Waiting::Scan { part, .. } => {
                 return shard.scans.note_ready(part, shard.key, shard.row_prefix);
             }
             Waiting::Request(waiter, request) => (waiter, request),
         };
-        shard.adapt_deadlines(&mut request, cx);
+        if let ShardRequest::Write(write) = &mut request {
+            shard.adapt_deadlines(write, cx);
+        }
         if let Some(catch_up) = &mut shard.catch_up {
             catch_up.charge(&request);
         }
@@ -583,31 +586,23 @@ impl WaitingRequests {
             turn.stats.reads += request.count() as u64;
         }
         match request {
-            Request::Get { key } => shard.get(waiter, key, turn),
-            Request::GetBatch(_, keys) => shard.get_batch(waiter, keys, turn),
-            Request::ReadShard(..) if request.is_reservation() => {
-                self.grant_reservation(waiter.to, &request, place.0, shard, cx, turn)
+            ShardRequest::Read(read) => shard.read(waiter, read, &self.locks, cx, turn),
+            ShardRequest::Reserve(reserve) => {
+                self.grant_reservation(waiter.to, &reserve, place.0, shard, cx, turn)
             }
-            Request::ReadShard(_, read) => match &*read {
-                ShardRead::State(_) => {
-                    let state = ShardReply::State(shard.state(&self.locks));
-                    turn.answer(waiter.to, Reply::Shard(state))
-                }
-                _ => shard.read_shard(waiter.to, read, cx, turn),
-            },
-            request => self.run_write(waiter, request, shard, cx, turn),
+            ShardRequest::Write(write) => self.run_write(waiter, write, shard, cx, turn),
         }
     }
 
     fn run_write(
         &mut self,
         waiter: Waiter,
-        request: Request,
+        request: WriteRequest,
         shard: &mut Serving,
         cx: &Context,
         turn: &mut Turn,
     ) {
-        if let Request::WriteShard(_, step) = &request {
+        if let Request::WriteShard(_, step) = &*request {
             if let Some(id) = self.reservations.of_commit(waiter.to, &request) {
                 self.reservations.end(id, turn);
             }

@@ -18,6 +18,7 @@ pub(crate) mod rewrites;
 mod tests;
 
 use crate::shards::replica::clients::{Clients, Waiting};
+use crate::shards::replica::kinds::ShardRequest;
 use crate::shards::replica::serving::Serving;
 use crate::turn::effect::{ReplyTo, Waiter};
 use crate::turn::{Context, Turn};
@@ -63,7 +64,7 @@ impl WaitingRequests {
         turn: &mut Turn,
     ) {
         match waiting {
-            Waiting::Request(waiter, request) if request.is_write() => {
+            Waiting::Request(waiter, ShardRequest::Write(request)) => {
                 let decided = lock_queue::decided_by(&request).filter(|_| self.queue.len() > 0);
                 self.admit_write(waiter, request, shard, cx, turn);
                 let mut freed = decided.into_iter().flat_map(|id| self.locks.keys_of(id));

@@ -5,8 +5,8 @@
 //! result depends on it.
 
 use super::WaitingRequests;
-use super::lock_queue::aged_reservation;
 use super::locks::SMALL_BYTES_MAX;
+use crate::shards::replica::kinds::ReserveRequest;
 use crate::shards::replica::serving::Serving;
 use crate::turn::effect::{ReplyTo, StoreJob};
 use crate::turn::{Context, Turn};
@@ -162,14 +162,13 @@ impl WaitingRequests {
     pub(super) fn grant_reservation(
         &mut self,
         holder: ReplyTo,
-        request: &Request,
+        request: &ReserveRequest,
         age: Age,
         shard: &Serving,
         cx: &Context,
         turn: &mut Turn,
     ) {
-        let (id, part) =
-            request.shard_read().and_then(ShardRead::reservation).expect("a reservation");
+        let (id, part) = request.id_and_part();
         let clock = self.age_at(cx.now.instant);
         let all = &mut self.reservations;
         all.end(id, turn);
@@ -185,7 +184,7 @@ impl WaitingRequests {
         turn.stats.reservations += 1;
         all.bytes += part.transaction.memory_bytes();
         all.keys.extend(part.transaction.keys().map(|key| (key.clone(), id)));
-        let needs_rows = aged_reservation(request).is_none_or(|one| one.needs_rows);
+        let needs_rows = request.needs_rows();
         if !needs_rows {
             turn.answer(holder, Reply::Shard(ShardReply::Granted(clock)));
         }

@@ -9,6 +9,7 @@
 
 use super::WaitingRequests;
 use crate::shards::replica::clients::Waiting;
+use crate::shards::replica::kinds::{ShardRequest, WriteRequest};
 use crate::shards::replica::serving::Serving;
 use crate::turn::effect::Waiter;
 use crate::turn::{Context, Turn};
@@ -52,7 +53,7 @@ struct Lane {
 #[derive(Debug)]
 struct Delayed {
     waiter: Waiter,
-    request: Request,
+    request: WriteRequest,
     /// Set at the first tick.
     refuse_at: Option<Instant>,
 }
@@ -119,14 +120,14 @@ impl Rewrites {
         if is_costly { Cost { usual: 0, costly: bytes } } else { Cost { usual: bytes, costly: 0 } }
     }
 
-    pub(crate) fn delay(&mut self, waiter: Waiter, request: Request, cost: Cost) {
+    pub(crate) fn delay(&mut self, waiter: Waiter, request: WriteRequest, cost: Cost) {
         let lane = if cost.costly > 0 { &mut self.costly } else { &mut self.usual };
         lane.waiting.push_back(Delayed { waiter, request, refuse_at: None });
     }
 
     pub(crate) fn requests(&self) -> impl Iterator<Item = (&Waiter, &Request)> {
         let waiting = self.usual.waiting.iter().chain(&self.costly.waiting);
-        waiting.map(|delayed| (&delayed.waiter, &delayed.request))
+        waiting.map(|delayed| (&delayed.waiter, &*delayed.request))
     }
 
     pub(crate) fn remove_requests(&mut self, mut refuse: impl FnMut(&Waiter) -> bool) {
@@ -136,7 +137,7 @@ impl Rewrites {
     }
 
     /// The oldest request of a lane that has room.
-    fn take_next(&mut self, in_flight: Cost, cx: &Context) -> Option<(Waiter, Request)> {
+    fn take_next(&mut self, in_flight: Cost, cx: &Context) -> Option<(Waiter, WriteRequest)> {
         let lanes = [(&mut self.costly, in_flight.costly), (&mut self.usual, in_flight.usual)];
         let mut open = lanes.into_iter().filter(|(_, bytes)| *bytes < LANE_BYTES_MAX);
         let Delayed { waiter, request, .. } = open.find_map(|(lane, _)| lane.take_next(cx))?;
@@ -146,7 +147,7 @@ impl Rewrites {
     /// Sends the waiting requests to the shard's leader.
     pub(crate) fn route_all(&mut self, group: GroupId, turn: &mut Turn) {
         for delayed in self.usual.waiting.drain(..).chain(self.costly.waiting.drain(..)) {
-            turn.route(group, delayed.waiter, delayed.request);
+            turn.route(group, delayed.waiter, delayed.request.into_request());
         }
     }
 
@@ -183,14 +184,19 @@ impl WaitingRequests {
     pub(super) fn admit_write(
         &mut self,
         waiter: Waiter,
-        request: Request,
+        request: WriteRequest,
         shard: &mut Serving,
         cx: &Context,
         turn: &mut Turn,
     ) {
         let cost = self.rewrites.cost_of(&request);
         if shard.clients.in_flight().has_room_for(cost) {
-            self.pass_locks(Waiting::Request(waiter, request), shard, cx, turn);
+            self.pass_locks(
+                Waiting::Request(waiter, ShardRequest::Write(request)),
+                shard,
+                cx,
+                turn,
+            );
         } else {
             self.rewrites.delay(waiter, request, cost);
         }

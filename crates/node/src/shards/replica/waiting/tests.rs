@@ -40,7 +40,7 @@ impl LoneLeader {
     /// The request has time until second 10.
     fn admit(&mut self, request: Request) {
         let to = ReplyTo::Local(ReplyId(self.turn.next_number()));
-        let request = Waiting::Request(Waiter::new(to, at(10).instant), request);
+        let request = Waiting::Request(Waiter::new(to, at(10).instant), request.into());
         self.replica.admit(request, &mut ScanParts::default(), &self.cx, &mut self.turn);
     }
 
@@ -255,7 +255,7 @@ fn read_of_a_locked_key_waits_for_a_long_election_in_another_participant() {
         let TestShards { shards, cx, turn } = &mut test;
         drive_transactions(&mut shards.replicas, cx, turn);
         let waiter = Waiter::new(ReplyTo::Local(ReplyId(second)), at(10).instant);
-        let get = Waiting::Request(waiter, Request::Get { key: key("a") });
+        let get = Waiting::Request(waiter, Request::Get { key: key("a") }.into());
         let replica = shards.replicas.get_mut(&SHARD.group).unwrap();
         replica.admit(get, &mut ScanParts::default(), cx, turn);
         turn.effects.replies.iter().any(|(_, reply)| matches!(reply, Reply::Failed(_)))
@@ -287,7 +287,12 @@ fn reservations_never_deadlock_and_the_oldest_never_waits() {
             let request = Request::ReadShard(SHARD.group, ShardRead::ReserveByAge(reserve).into());
             let waiter = Waiter::new(ReplyTo::Local(ReplyId(holder)), self::at(10).instant);
             let LoneLeader { replica, cx, turn } = &mut shards[at];
-            replica.admit(Waiting::Request(waiter, request), &mut ScanParts::default(), cx, turn);
+            replica.admit(
+                Waiting::Request(waiter, request.into()),
+                &mut ScanParts::default(),
+                cx,
+                turn,
+            );
             assert!(holder > 0 || is_granted(&shards[at], holder));
         }
         for holder in 0..HOLDERS {
@@ -318,7 +323,7 @@ fn waiting_reservation_ends_with_its_node() {
     let request =
         Request::ReadShard(SHARD.group, ShardRead::Reserve(RESERVATION, part("a")).into());
     let LoneLeader { replica, cx, turn } = &mut leader;
-    replica.admit(Waiting::Request(waiter, request), &mut ScanParts::default(), cx, turn);
+    replica.admit(Waiting::Request(waiter, request.into()), &mut ScanParts::default(), cx, turn);
     assert_eq!(leader.replica.waiting.lock_waiters(), 1);
     leader.cx.peers.handle_link_down(NodeId(2), Instant::ZERO);
     leader.tick_at(3);
