@@ -425,11 +425,8 @@ impl Router {
         cx: &Context,
         turn: &mut Turn,
     ) {
-        waiter.terms.change(|terms| {
-            // It has ended with the leadership.
-            terms.reservation = None;
-            terms.relief = Default::default();
-        });
+        // A reservation ends with the leadership. The relief also holds at the next leader.
+        waiter.terms.change(|terms| terms.reservation = None);
         match waiter.to {
             ReplyTo::Peer { node, id } => {
                 Router::refuse_as_not_leader(node, id, group, local, cx, turn)

@@ -10,6 +10,7 @@ use flotilla_protocol::admin::{AdminAction, AdminRequest};
 use flotilla_protocol::call::RoutedCall;
 use flotilla_protocol::keyspace::SlotMap;
 use flotilla_protocol::scan::{PageFill, ScanPart, ScanRequest};
+use flotilla_protocol::terms::{Privileges, Relief, ReservationId};
 use flotilla_protocol::transaction::{Part, Prepare, ShardWrite, TransactionId};
 use flotilla_types::{IdMap, Key, KeyRange, Mutation, Operation, Term, Transaction};
 
@@ -122,6 +123,26 @@ fn request_goes_to_leader() {
     assert!(test.route(1, get(), 0).is_empty());
     let served = test.turn.follow_ups.pop();
     assert!(matches!(served, Some(FollowUp::Serve(local)) if local.group == SHARD.group));
+}
+
+#[test]
+fn write_keeps_its_relief_but_not_its_reservation_when_its_leader_steps_down() {
+    let mut test = TestRouter::new(Some(LEADER));
+    let held = Privileges { reservation: Some(ReservationId(7)), relief: Relief::Worker };
+    let mut waiter = Waiter::new(ReplyTo::Local(ReplyId(1)), at(60).instant);
+    waiter.terms = held.into();
+    let put = Request::Write(Mutation::put(Key::new("k").expect("short"), "v"));
+    test.call(0, |router, local, cx, turn| router.send(waiter, put, local, cx, turn));
+    let Some(FollowUp::Serve(served)) = test.turn.follow_ups.pop() else { panic!("it leads") };
+    assert_eq!(served.waiter.terms.privileges(), held);
+
+    test.replicas.insert(SHARD.group, follower_of(2));
+    let forwarded = forwards(test.call(0, |router, local, cx, turn| {
+        router.route_again(SHARD.group, served.waiter, served.request, local, cx, turn);
+        router.handle_leader_found(SHARD.group, local, cx, turn);
+    }));
+    let [(NodeId(2), forward)] = &forwarded[..] else { panic!("{forwarded:?}") };
+    assert_eq!(forward.privileges, Privileges { reservation: None, relief: Relief::Worker });
 }
 
 #[test]
