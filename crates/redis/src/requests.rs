@@ -8,8 +8,8 @@ use flotilla_api::redis::{OUTCOME_UNKNOWN, Value};
 use flotilla_commands::{Shape, reply_bytes};
 use flotilla_executor::write_timeout;
 use flotilla_gateway::{PendingResult, RequestPermit, TypedRequest, requests};
-use flotilla_protocol::call::Relief;
 use flotilla_protocol::request::{Failure, FailureReason, LARGE_REQUEST_BYTES};
+use flotilla_protocol::terms::Relief;
 use flotilla_types::{
     Expected, Key, Operation, OperationResult, Outcome, Transaction, TransactionResult,
 };
@@ -210,7 +210,7 @@ impl Service {
 
     /// Clients repeat commands after `CLUSTERDOWN` and `TRYAGAIN`, so these mean that nothing was
     /// applied.
-    pub fn failure_reply(&self, Failure { reason, outcome, detail }: Failure) -> Value {
+    pub fn failure_reply(&self, Failure { reason, outcome, detail, .. }: Failure) -> Value {
         let code = match reason {
             _ if outcome == Outcome::Unknown => OUTCOME_UNKNOWN,
             FailureReason::NoQuorum

@@ -175,7 +175,7 @@ impl Attempt {
                 .unwrap_or(&self.participants[0]);
             let detail = format!("the leader of {} did not answer in time", silent.group);
             let outcome = if self.can_commit() { Outcome::Unknown } else { Outcome::NotApplied };
-            client.fail(Failure { reason: FailureReason::Timeout, outcome, detail }, turn);
+            client.fail(Failure::new(FailureReason::Timeout, outcome, detail), turn);
         }
     }
 
@@ -213,8 +213,7 @@ impl Attempt {
                     });
                     // The rest of the time is for a query.
                     let expires = now + (client.waiter.expires - now) * 9 / 10;
-                    let request =
-                        Request::WriteShard(group, step).with_privileges(client.holds.at_shard());
+                    let request = Request::WriteShard(group, step);
                     client.send(task, at, request, expires, turn);
                 }
                 (Contact::Idle, _) if needs_resolve => {

@@ -5,6 +5,7 @@
 //! node answered that it did not propose it, or if `sessions` has cancelled the attempt.
 
 mod calls;
+mod handling;
 mod inquiries;
 mod leaders;
 mod merge;
@@ -25,6 +26,7 @@ use flotilla_protocol::recipient::{Presence, Recipient};
 use flotilla_protocol::request::{Cause, Failure, FailureReason, Reply, Request};
 use flotilla_types::failure_detection::PAUSE_MIN;
 use flotilla_types::{Feature, GroupId, IdMap, Instant, NodeId, Outcome, Term, planted_bug};
+use handling::Handling;
 use inquiries::Inquiries;
 pub use merge::merge;
 use questions::Questions;
@@ -131,6 +133,12 @@ struct Forwarded {
     is_departure_reported: bool,
 }
 
+impl Forwarded {
+    fn handling(&self) -> Handling {
+        Handling::of(&self.request, &self.waiter.terms)
+    }
+}
+
 impl Router {
     /// `run` is random.
     pub(crate) fn new(run: u32) -> Router {
@@ -161,7 +169,7 @@ impl Router {
         turn: &mut Turn,
     ) {
         let group = group_of(&request, cx);
-        if waiter.ticket.is_some_and(|ticket| ticket.group != group) && !request.is_guest() {
+        if waiter.ticket.is_some_and(|ticket| ticket.group != group) && !waiter.terms.is_guest() {
             return turn.moved(waiter, request, 0);
         }
         if waiter.dismiss_if_abandoned(cx) {
@@ -225,8 +233,9 @@ impl Router {
         let id = turn.next_number();
         let LocalReplica { term, voter_term, .. } = local.replica_of(group).unwrap_or_default();
         let expires_in_ms = waiter.expires.saturating_since(cx.now.instant).as_millis() as u32;
+        let handling = Handling::of(&request, &waiter.terms);
         let needs_stamp = waiter.may_write
-            && (sessions::changes_keys(&request) || matches!(request, Request::Admin(_)))
+            && (handling.changes_keys || matches!(request, Request::Admin(_)))
             && cx.control.allows(Feature::Departures);
         let stamp = Stamp { sent_at: cx.now.instant, refusals: waiter.late_arrivals };
         let forward = Forward {
@@ -237,10 +246,11 @@ impl Router {
             may_relay: is_relay && !waiter.is_of_peer(),
             ticket: waiter.ticket,
             stamp: needs_stamp.then_some(stamp),
+            privileges: waiter.terms.privileges(),
             request: request.clone(),
         };
         self.next_expiry = self.next_expiry.min(waiter.expires);
-        if waiter.recipient.is_some() && !request.is_watch() {
+        if waiter.recipient.is_some() && !handling.is_long_poll {
             self.with_recipients.push(id);
         }
         let sent = Box::new(Forwarded {
@@ -409,12 +419,14 @@ impl Router {
     pub(crate) fn route_again(
         &mut self,
         group: GroupId,
-        waiter: Waiter,
+        mut waiter: Waiter,
         request: Request,
         local: Local,
         cx: &Context,
         turn: &mut Turn,
     ) {
+        // A reservation ends with the leadership. The relief also holds at the next leader.
+        waiter.terms.change(|terms| terms.reservation = None);
         match waiter.to {
             ReplyTo::Peer { node, id } => {
                 Router::refuse_as_not_leader(node, id, group, local, cx, turn)
@@ -473,6 +485,7 @@ fn waiter_of(from: NodeId, forward: &Forward, now: Instant) -> Waiter {
     });
     Waiter {
         ticket: forward.ticket,
+        terms: forward.privileges.into(),
         recipient,
         may_write: forward.request.may_change_something(),
         late_arrivals: forward.stamp.map_or(0, |stamp| stamp.refusals),
@@ -486,7 +499,6 @@ fn group_of(request: &Request, cx: &Context) -> GroupId {
         Request::WriteShard(group, _)
         | Request::ReadShard(group, _)
         | Request::GetBatch(group, _) => *group,
-        Request::Privileged(_, step) => group_of(step, cx),
         Request::Call(call) if let Some(key) = &call.key => cx.group_of(key),
         _ => request.key().map_or(GroupId::CONTROL, |key| cx.group_of(key)),
     }

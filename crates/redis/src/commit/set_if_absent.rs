@@ -6,7 +6,7 @@ use crate::Session;
 use crate::error::BatchError;
 use flotilla_api::redis::Value;
 use flotilla_commands::Parsed;
-use flotilla_protocol::call::Relief;
+use flotilla_protocol::terms::Relief;
 use flotilla_types::{Check, Expected, Key, Operation, Transaction};
 
 /// How often `EXEC` starts again because a key of an `MSETNX` was created or deleted meanwhile.

@@ -219,7 +219,7 @@ fn errors() -> Vec<BatchError> {
     let mut errors = vec![busy(), too_large(), no_space(), full_executor(), slowed_cache()];
     for error in errors.clone() {
         let BatchError::Failed(failure) = error else { unreachable!("these are failures") };
-        errors.push(Failure { outcome: Outcome::Unknown, ..failure }.into());
+        errors.push(failure.with_outcome(Outcome::Unknown).into());
     }
     errors.extend([refused(), BatchError::WatchFailed]);
     errors

@@ -6,7 +6,7 @@ use crate::error::BatchError;
 use flotilla_api::redis::Value;
 use flotilla_commands::Parsed;
 use flotilla_gateway::requests;
-use flotilla_protocol::call::Privileges;
+use flotilla_protocol::terms::Terms;
 use flotilla_types::{Operation, Transaction, TransactionResult};
 
 impl Batch<'_> {
@@ -31,7 +31,7 @@ impl Batch<'_> {
             ..Transaction::of(self.copy_operations())
         };
         let request = requests::transact(transaction)
-            .with_privileges(Privileges { is_try, value_bytes_max, ..Privileges::default() })
+            .with_terms(Terms { is_try, value_bytes_max, ..Terms::default() })
             .with_relief(self.session.relief);
         self.values_of(&self.session.service.send(request).await?, |_| true)
     }
