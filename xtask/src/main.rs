@@ -1,4 +1,4 @@
-//! Development tasks: `cargo xtask ci|long-tests|tidy|golden|sim|soak|fuzz|releases|dist|image`.
+//! Development tasks, which `cargo xtask` lists.
 
 mod dist;
 mod fuzz;
@@ -6,7 +6,7 @@ mod pgo;
 mod releases;
 mod tidy;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use std::path::Path;
 use std::process::Command;
 
@@ -16,6 +16,7 @@ const HELP: &str = "usage: cargo xtask TASK
                  one part: simulated or real; not run by default: benchmarks, known-faults
   tidy           check dependencies between crates, the deterministic core and module docs
   golden         rewrite the outputs of golden scripts (review the diff like code)
+  costs [ARGS]   check what commands cost: --update, --previous FILE, --profiles DIR
   sim [ARGS]     run the simulation: --seed N, --seeds A..B, --plant FAULT, ...
   soak [ARGS]    run applications under faults, as root: --duration 90m, --plot FILE, ...
   fuzz [TARGET]  fuzz all decoders, or one: --short, --minutes N, --stable
@@ -34,6 +35,7 @@ fn main() -> Result<()> {
         Some("long-tests") => long_tests(rest.first().map(String::as_str)),
         Some("tidy") => tidy::run(),
         Some("golden") => golden(),
+        Some("costs") => costs(&rest),
         Some("dist") => dist::run(),
         Some("image") => dist::run_image(&rest),
         Some("fuzz") => fuzz::run(&rest),
@@ -108,6 +110,26 @@ fn golden() -> Result<()> {
         }
     }
     if command.status()?.success() { Ok(()) } else { bail!("a golden script failed") }
+}
+
+/// Counts the costs of commands, and keeps the binary as `target/debug/flotilla-costs`.
+fn costs(arguments: &[String]) -> Result<()> {
+    let directory = std::env::current_exe()?.with_file_name("");
+    let build = |binary| {
+        let mut command = Command::new("cargo");
+        // With `--examples`, the features are those of `cargo test`, so CI builds nothing again.
+        command.args(["build", "--workspace", "--examples", "--bin", binary]);
+        command.arg("--features=flotilla-harness/long-tests");
+        command
+    };
+    // An incremental build inlines other functions than the build of CI.
+    ensure!(build("flotilla").env("CARGO_INCREMENTAL", "0").status()?.success(), "no binary");
+    let binary = directory.join("flotilla-costs");
+    std::fs::copy(directory.join("flotilla"), &binary).context("copying the binary")?;
+    ensure!(build("flotilla-harness").status()?.success(), "no harness");
+    let mut harness = Command::new(directory.join("flotilla-harness"));
+    harness.args(["costs", "--binary"]).arg(binary).args(arguments);
+    if harness.status()?.success() { Ok(()) } else { bail!("the check of the costs failed") }
 }
 
 /// The logs and the data stay until the next run, because a failure may be hard to repeat.

@@ -15,6 +15,7 @@ pub mod check;
 pub mod disks;
 pub mod fault;
 pub mod fault_run;
+pub mod lockstep;
 pub mod networks;
 pub mod node_client;
 pub mod options;

@@ -96,9 +96,12 @@ pub struct Options {
     /// The large cluster has this many times `--nodes` (`compare-sizes`).
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u8).range(2..))]
     pub scale: u8,
-    /// Keep the profiles of callgrind here (`compare-instructions`).
+    /// Keep the profiles of callgrind here (`costs`).
     #[arg(long, value_name = "DIR")]
     pub profiles: Option<PathBuf>,
+    /// Rewrite the golden file (`costs`).
+    #[arg(long, conflicts_with = "previous")]
+    pub update: bool,
     /// Compare with this binary of Kvrocks (`cold`).
     #[arg(long, value_name = "FILE")]
     pub kvrocks: Option<PathBuf>,

@@ -8,15 +8,16 @@ use crate::fault_run::{self, Nodes};
 use crate::options::{Options, RunContext};
 use crate::report::Report;
 use crate::scenario::archive::{cost, growth, memory, points, standby};
-use crate::scenario::compare_types::{instructions, lasting, sizes};
+use crate::scenario::compare_types::{lasting, sizes};
 use crate::scenario::failover::{
     cache, clock_jump, expiry_events, job_queues, locks, sentinel, soak, survivors,
 };
 use crate::scenario::health::{catch_up, distance, healthy_nodes, one_way, round_trips, sick_node};
 use crate::scenario::limits::{backlogs, commands, linear};
 use crate::scenario::{
-    apps, bulk, cold, compare_etcd, compare_redis, compare_types, dashboard, idle, large_set,
-    many_keys, mass_expiry, pairs, pressure, redis_pressure, scan, size, starts, watchers,
+    apps, bulk, cold, compare_etcd, compare_redis, compare_types, costs, dashboard, idle,
+    large_set, many_keys, mass_expiry, pairs, pressure, redis_pressure, scan, size, starts,
+    watchers,
 };
 use anyhow::bail;
 use clap::Parser;
@@ -297,10 +298,10 @@ pub const RUNS: &[Run] = &[
         kind: Custom(|context, report| Box::pin(sizes::run(context, report))),
     },
     Run {
-        name: "compare-instructions",
-        about: "instructions per command, over all nodes (valgrind)",
-        options: "--duration 5s --keys 10000 --clients 63 --value-bytes 256",
-        kind: Custom(|context, report| Box::pin(instructions::run(context, report))),
+        name: "costs",
+        about: "instructions, allocations, copies and messages of commands (valgrind, cc)",
+        options: "--rounds 32",
+        kind: Custom(|context, report| Box::pin(costs::run(context, report))),
     },
     Run {
         name: "large-set",

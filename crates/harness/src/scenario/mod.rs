@@ -8,6 +8,7 @@ pub mod cold;
 pub mod compare_etcd;
 pub mod compare_redis;
 pub mod compare_types;
+pub mod costs;
 pub mod dashboard;
 pub mod failover;
 pub mod health;

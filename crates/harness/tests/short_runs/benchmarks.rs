@@ -110,16 +110,6 @@ fn compare_sizes() {
 }
 
 #[test]
-#[ignore = "needs valgrind"]
-fn compare_instructions() {
-    let figures = figures(
-        "compare-instructions --only pipelined-get --nodes 1 --shards 1 --keys 50 --clients 1 \
-         --duration 500ms",
-    );
-    assert!(figures["pipelined-get: instructions"].as_f64() > Some(1000.0), "{figures}");
-}
-
-#[test]
 #[ignore = "needs root"]
 fn round_trips() {
     let figures = figures("round-trips --only commands-preferred --rounds 1 --slowdown 20");

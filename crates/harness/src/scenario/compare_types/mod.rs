@@ -1,13 +1,11 @@
 //! The same loads on builds of Flotilla and on other stores. All sync each write. The stores take
 //! turns, because the speed of the machine varies. `compare-builds` has no other stores.
 //!
-//! `lasting`, `sizes` and `instructions` run these loads for minutes, on more nodes, and under
-//! callgrind.
+//! `lasting` and `sizes` run these loads for minutes, and on more nodes.
 
 mod figures;
 mod generator;
 mod http;
-pub mod instructions;
 pub mod lasting;
 mod loads;
 pub mod sizes;

@@ -114,16 +114,6 @@ impl Store {
         Ok(())
     }
 
-    /// Sends the command of a load once for each key, which fills the caches.
-    pub(super) async fn touch_keys(&mut self, work: &Work) -> anyhow::Result<()> {
-        if let (Data::Each(_), [command]) = (work.data(), work.requests())
-            && !command.contains(';')
-        {
-            self.write(Data::Each(command), &self.addresses.clone()).await?;
-        }
-        Ok(())
-    }
-
     async fn write(&mut self, data: Data, addresses: &[SocketAddr]) -> anyhow::Result<()> {
         let options = &self.context.options;
         let mut client = RedisClient::new(addresses[0]);
