@@ -15,13 +15,14 @@
 //! | `dispatch` | checks a command, and passes it to one of the following modules |
 //! | `pipeline` | runs consecutive commands together |
 //! | `multi` | `MULTI`, `EXEC` and `WATCH` |
+//! | `commit` | runs their commands on keys as a plain request, a transaction or a call |
 //! | `blocking`, `blocked` | `BLPOP` and its kind; the queues of all such commands |
 //! | `pubsub`, `subscribers` | the subscriptions of a connection; the messages for all of them |
 //! | `tracking`, `event_setting` | client-side caching; `notify-keyspace-events` |
 //! | `keyspace` | `SCAN`, `KEYS`, `DBSIZE`, `FLUSHALL` |
 //! | `requests`, `error` | passes operations on strings to the node; turns failures into replies |
 //! | `calls`, `script_cache` | passes scripts and collection commands to executors; script texts |
-//! | `homes`, `hot_keys` | where the writes of busy keys go; the same at format level 4 |
+//! | `homes` | where the writes of busy keys go |
 //! | [`known_clients`] | all that is known about single libraries |
 //! | `functions` | finds the libraries of the functions in a call |
 //! | [`sentinel`] | a second service, where clients ask for a live node |
@@ -31,6 +32,7 @@ mod blocked;
 mod blocking;
 mod calls;
 mod command_memory;
+mod commit;
 mod connection;
 mod dismissal;
 mod dispatch;
@@ -41,7 +43,6 @@ mod get_batches;
 mod held_memory;
 mod homes;
 mod host;
-mod hot_keys;
 pub mod info_text;
 mod keyspace;
 pub mod known_clients;

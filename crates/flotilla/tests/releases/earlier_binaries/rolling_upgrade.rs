@@ -5,7 +5,7 @@ use super::{COMMIT_03, COMMIT_04, COMMIT_05, COMMIT_06, binary_of, write_cluster
 use crate::cluster::TestCluster;
 use crate::releases::cluster::send;
 use crate::releases::content::{Content, Preserved};
-use crate::releases::{LEVEL_06, NEWEST_LEVEL, RELEASE_02, current_binary, replicas};
+use crate::releases::{NEWEST_LEVEL, RELEASE_02, current_binary, replicas};
 use flotilla_local_cluster::free_addresses;
 use serde_json::{Value, json};
 use std::net::SocketAddr;

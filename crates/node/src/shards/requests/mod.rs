@@ -13,13 +13,14 @@ pub(crate) mod writes;
 use super::Shards;
 use super::replica::Replica;
 use super::replica::clients::Waiting;
+use super::replica::kinds::{Arrival, Hint, ShardRequest};
 use super::replica::load::Load;
 use crate::shards::replica::waiting::Wake;
-use crate::turn::effect::Waiter;
+use crate::turn::effect::ReplyTo;
 use crate::turn::{Context, ControlGroup, LocalReplica, LocalRequest, Turn};
-use flotilla_protocol::call::{Privileges, Relief, ReservationId};
 use flotilla_protocol::migration::MigrationStep;
 use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
+use flotilla_protocol::terms::{Relief, ReservationId};
 use flotilla_protocol::transaction::{ShardRead, ShardReply, ShardWrite};
 use flotilla_types::{GroupId, Key, NodeId, Term, Timestamp, planted_bug};
 
@@ -108,18 +109,15 @@ impl Shards {
 
     /// Serves a read or a write.
     pub(crate) fn serve(&mut self, request: LocalRequest, cx: &Context, turn: &mut Turn) {
-        let Request::Privileged(privileges, commit) = request.request else {
-            return self.serve_with(request, Privileges::default(), cx, turn);
+        let Some(id) = request.waiter.terms.reservation else {
+            return self.dispatch(request, cx, turn);
         };
-        if let Some(id) = privileges.reservation
-            && let Some(replica) = self.replicas.get_mut(&request.group)
-        {
+        let group = request.group;
+        if let Some(replica) = self.replicas.get_mut(&group) {
             replica.waiting.expect_commit(id, request.waiter.to);
         }
-        self.serve_with(LocalRequest { request: *commit, ..request }, privileges, cx, turn);
-        if let Some(id) = privileges.reservation {
-            self.release(request.group, id, cx, turn);
-        }
+        self.dispatch(request, cx, turn);
+        self.release(group, id, cx, turn);
     }
 
     /// Ends a reservation, unless its commit waits here, and admits the next writes.
@@ -131,16 +129,10 @@ impl Shards {
         }
     }
 
-    fn serve_with(
-        &mut self,
-        request: LocalRequest,
-        privileges: Privileges,
-        cx: &Context,
-        turn: &mut Turn,
-    ) {
+    fn dispatch(&mut self, request: LocalRequest, cx: &Context, turn: &mut Turn) {
         let LocalRequest { group, waiter, request, confirmed_by } = request;
         self.usage.note_arrived(&waiter, &request);
-        let refusal = self.refusal_of_write(group, &request, privileges, cx);
+        let refusal = self.refusal_of_write(group, &request, waiter.terms.relief, cx);
         let Some(replica) = self.replicas.get_mut(&group) else {
             let detail = "the shard's replica left this node";
             return turn.refuse(waiter.to, FailureReason::NotLeader, detail);
@@ -149,54 +141,32 @@ impl Shards {
             self.transfers.note_served(cx.now.instant);
             replica.add_load_of(&request);
         }
-        match request {
-            Request::GetStale { key } => {
-                replica.serve_stale(waiter, key, &mut self.scans, cx, turn)
-            }
-            Request::ReadShard(_, ref read) if let ShardRead::SaveCursor(slots, key) = &**read => {
-                let cursor = self.cursors.save(group, (*slots, key.clone()), turn.next_number());
-                self.cursors.trim(cx.config.memory.cursor_bytes());
-                turn.answer(waiter.to, Reply::Shard(ShardReply::Cursor(cursor)));
-            }
-            Request::ReadShard(_, ref read) if let ShardRead::LoadCursor(cursor) = **read => {
-                let position = self.cursors.load(group, cursor);
-                turn.answer(waiter.to, Reply::Shard(ShardReply::Position(position)));
-            }
-            Request::ReadShard(_, ref read) if let ShardRead::Watch(watch) = &**read => {
-                self.watches.add(waiter.to, watch.clone(), cx, turn)
-            }
-            Request::ReadShard(..) if request.is_reservation() => {
-                replica.admit(Waiting::Request(waiter, request), &mut self.scans, cx, turn);
-                self.replicas.mark_dirty(group);
-            }
-            Request::ReadShard(_, ref read) if let ShardRead::Peek(part) = &**read => {
-                let read = ShardRead::Part { part: part.clone(), known: None };
-                let read = Waiting::Request(waiter, Request::ReadShard(group, read.into()));
-                replica.admit(read, &mut self.scans, cx, turn);
-            }
-            Request::ReadShard(_, ref read) if let ShardRead::OfferHome(offer) = &**read => {
-                let known = Box::new(homes::merge(&mut self.homes, offer.clone(), cx));
-                let clock = replica.waiting.age_at(cx.now.instant);
-                turn.answer(waiter.to, Reply::Shard(ShardReply::Home(clock, known)));
-            }
-            Request::ReadShard(_, ref read) if let ShardRead::Renew(id) = **read => {
-                replica.waiting.renew_reservation(id, cx);
-                turn.answer(waiter.to, Reply::Absent);
-            }
-            Request::ReadShard(_, ref read) if let ShardRead::Release(id) = **read => {
-                self.release(group, id, cx, turn);
-                turn.answer(waiter.to, Reply::Absent);
-            }
-            Request::Get { .. } | Request::GetBatch(..) | Request::ReadShard(..) => {
+        match Arrival::of(request) {
+            Arrival::Write(write) => match refusal {
+                Some(failure) => {
+                    if matches!(failure.reason, FailureReason::DiskFull | FailureReason::Overloaded)
+                    {
+                        turn.stats.refused += 1;
+                    }
+                    turn.answer(waiter.to, Reply::Failed(failure));
+                }
+                None => {
+                    let write = Waiting::Request(waiter, ShardRequest::Write(write));
+                    replica.admit(write, &mut self.scans, cx, turn);
+                    self.replicas.mark_dirty(group);
+                }
+            },
+            Arrival::Read(read) => {
+                let read = ShardRequest::Read(read);
                 planted_bug!(cx, StartNotConfirmed, {
-                    if let Some(ShardRead::State(slots)) = request.shard_read()
+                    if let Some(ShardRead::State(slots)) = read.shard_read()
                         && replica.ownership().covers(*slots)
                     {
                         let state = ShardReply::State(replica.unconfirmed_state(&mut self.scans));
                         return turn.answer(waiter.to, Reply::Shard(state));
                     }
                 });
-                let read = Waiting::Request(waiter, request);
+                let read = Waiting::Request(waiter, read);
                 if replica.is_confirmed_by(confirmed_by, cx) && replica.may_serve_reads(cx) {
                     replica.read_at(replica.group.commit(), read, &mut self.scans, cx, turn);
                 } else {
@@ -204,33 +174,57 @@ impl Shards {
                     self.reads.note_waiting(group);
                 }
             }
-            Request::Write(_) | Request::WriteShard(..) => match refusal {
-                Some((reason, detail)) => {
-                    if matches!(reason, FailureReason::DiskFull | FailureReason::Overloaded) {
-                        turn.stats.refused += 1;
-                    }
-                    turn.refuse(waiter.to, reason, detail);
-                }
-                None => {
-                    let waiter = Waiter { relief: privileges.relief, ..waiter };
-                    replica.admit(Waiting::Request(waiter, request), &mut self.scans, cx, turn);
-                    self.replicas.mark_dirty(group);
-                }
-            },
-            // No node of this version sends these to a shard.
-            Request::Transaction(_)
-            | Request::Scan(_)
-            | Request::Join(_)
-            | Request::Admin(_)
-            | Request::ClusterStatus
-            | Request::Call(_)
-            | Request::Ask(_)
-            | Request::Privileged(..)
-            | Request::Pause(_) => {
+            Arrival::Peek(read) => {
+                let read = Waiting::Request(waiter, ShardRequest::Read(read));
+                replica.admit(read, &mut self.scans, cx, turn);
+            }
+            Arrival::Reserve(reserve) => {
+                let reserve = Waiting::Request(waiter, ShardRequest::Reserve(reserve));
+                replica.admit(reserve, &mut self.scans, cx, turn);
+                self.replicas.mark_dirty(group);
+            }
+            Arrival::StaleGet(key) => replica.serve_stale(waiter, key, &mut self.scans, cx, turn),
+            Arrival::Watch(watch) => self.watches.add(waiter.to, watch, cx, turn),
+            Arrival::Hint(hint) => self.serve_hint(group, waiter.to, hint, cx, turn),
+            Arrival::Misdirected => {
                 let detail = "a shard does not serve such requests";
                 turn.refuse(waiter.to, FailureReason::NotLeader, detail);
             }
         }
+    }
+
+    fn serve_hint(
+        &mut self,
+        group: GroupId,
+        to: ReplyTo,
+        hint: Hint,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
+        let replica = self.replicas.get_mut(&group).expect("the caller has found it");
+        let reply = match hint {
+            Hint::SaveCursor(slots, key) => {
+                let cursor = self.cursors.save(group, (slots, key), turn.next_number());
+                self.cursors.trim(cx.config.memory.cursor_bytes());
+                Reply::Shard(ShardReply::Cursor(cursor))
+            }
+            Hint::LoadCursor(cursor) => {
+                Reply::Shard(ShardReply::Position(self.cursors.load(group, cursor)))
+            }
+            Hint::OfferHome(offer) => {
+                let known = Box::new(homes::merge(&mut self.homes, offer, cx));
+                Reply::Shard(ShardReply::Home(replica.waiting.age_at(cx.now.instant), known))
+            }
+            Hint::Renew(id) => {
+                replica.waiting.renew_reservation(id, cx);
+                Reply::Absent
+            }
+            Hint::Release(id) => {
+                self.release(group, id, cx, turn);
+                Reply::Absent
+            }
+        };
+        turn.answer(to, reply);
     }
 
     /// Whether this node leads the control group, and has applied the commands of earlier leaders.
@@ -245,9 +239,9 @@ impl Shards {
         &self,
         group: GroupId,
         request: &Request,
-        privileges: Privileges,
+        relief: Relief,
         cx: &Context,
-    ) -> Option<(FailureReason, &'static str)> {
+    ) -> Option<Failure> {
         if !request.is_write() {
             return None;
         }
@@ -259,7 +253,7 @@ impl Shards {
         if !(replica.accepts_writes() || aborts || releases_locks) {
             let detail = "the shard's replicas differ or are damaged and no majority agrees, so \
                           writes are refused: see `flotilla cluster status`";
-            return Some((FailureReason::Damaged, detail));
+            return Some(Failure::not_applied(FailureReason::Damaged, detail));
         }
         // Steps that end transactions release locks and memory.
         if request.keys().next().is_none() && !request.copies_rows() {
@@ -269,23 +263,22 @@ impl Shards {
         if !may_wait && request.needs_time() && cx.time() == Timestamp(0) {
             let detail = "the shard's leader has not learned the time since its start: start the \
                           nodes that are down, or correct the clocks";
-            return Some((FailureReason::NoQuorum, detail));
+            return Some(Failure::not_applied(FailureReason::NoQuorum, detail));
         }
         if self.is_store_stuck(cx) {
             let detail = "the store of the shard's leader is damaged and accepts no writes: see \
                           `flotilla cluster status`";
-            return Some((FailureReason::Damaged, detail));
+            return Some(Failure::not_applied(FailureReason::Damaged, detail));
         }
-        let lacks_room = if privileges.relief == Relief::Removal {
+        let lacks_room = if relief == Relief::Removal {
             self.disk.is_reserve_spent()
         } else {
             self.disk.is_low()
         };
         if self.disk.is_log_full() || (lacks_room && request.needs_room()) {
-            return Some((FailureReason::DiskFull, DISK_FULL));
+            return Some(Failure::not_applied(FailureReason::DiskFull, DISK_FULL));
         }
-        let detail = self.usage.lack_of_memory(replica, request, &self.replicas, cx)?;
-        Some((FailureReason::Overloaded, detail))
+        self.usage.lack_of_memory(replica, request, &self.replicas, cx)
     }
 
     /// Answers clients whose time ran out.
