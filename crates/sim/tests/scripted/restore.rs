@@ -4,6 +4,7 @@ use flotilla_feed::{BackupFormat, Block, End, Sequel};
 use flotilla_feed::{FileLoad, FileStep};
 use flotilla_gateway::Gateway;
 use flotilla_protocol::request::{Reply, Request};
+use flotilla_protocol::terms::PackedTerms;
 use flotilla_protocol::transaction::{ShardRead, ShardReply};
 use flotilla_protocol::watch::Position;
 use flotilla_protocol::watch::{ChangeKind, KeyChange};
@@ -31,7 +32,7 @@ fn backup_from_the_future_is_restored_with_higher_versions() {
         restore(port.clone(), vec![block], Vec::new()).await?;
         // `Idempotency-Key` is refused until 15 minutes after the stored point.
         let read = Request::ReadShard(GroupId(1), ShardRead::State(Slots::ALL).into());
-        let reply = port.send(read, Duration::from_secs(5)).await;
+        let reply = port.send(read, PackedTerms::NONE, Duration::from_secs(5)).await;
         let Reply::Shard(ShardReply::State(state)) = reply else { panic!("{reply:?}") };
         let restored = state.restore.expect("a restore");
         assert!(restored.point.expect("the shard is open") <= port.time());

@@ -70,8 +70,8 @@ mod tests {
             let mut results = (0..100).map(|_| send(&size, bytes_per_second, Duration::ZERO));
             assert!(results.by_ref().take(10).any(|lines| lines.is_some()), "within a minute");
             assert!(results.all(|lines| lines.is_some()));
-            let later = (0..30).map(|_| send(&size, 1 << 30, Duration::ZERO));
-            assert_eq!(later.last(), Some(Some(512)));
+            let later = Vec::from_iter((0..30).map(|_| send(&size, 1 << 30, Duration::ZERO)));
+            assert_eq!(later.last(), Some(&Some(512)));
         }
     }
 

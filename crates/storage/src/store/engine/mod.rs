@@ -46,7 +46,7 @@ use reserve::Reserve;
 use space::Space;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::sync::{Arc, Mutex, MutexGuard};
 use table::{Folder, Run, Table};
 use tables::{Change, Tables};

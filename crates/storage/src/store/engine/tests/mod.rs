@@ -16,6 +16,7 @@ use crate::store::layout::{GENERATION_PREFIX_BYTES, TABLE_DATA};
 use flotilla_types::{ByteSize, Rng};
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::mpsc;
 
 /// In memory if possible, because these tests sync thousands of files.
