@@ -620,6 +620,12 @@ impl ControlState {
         self.nodes.iter().filter(|(_, r)| r.state != NodeState::Removed).map(|(n, r)| (*n, r))
     }
 
+    /// Whether the node is leaving, and has no replicas left.
+    pub fn awaits_removal(&self, node: NodeId) -> bool {
+        let is_leaving = self.nodes.get(&node).is_some_and(|record| record.state.is_leaving());
+        is_leaving && self.replicas_on(node).next().is_none()
+    }
+
     /// Whether the node is a member that is neither draining nor leaving.
     pub fn is_active(&self, node: NodeId) -> bool {
         self.nodes.get(&node).is_some_and(|record| record.state == NodeState::Active)

@@ -196,6 +196,10 @@ impl Service for HttpServer {
     fn drain(&self, _tasks: &mut Tasks) {
         self.connections.drain();
     }
+
+    fn resume(&self) {
+        self.connections.draining.set(false);
+    }
 }
 
 impl HttpServer {

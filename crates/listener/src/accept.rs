@@ -25,6 +25,7 @@ pub struct AcceptLoop {
     requires_credentials: bool,
     is_open: watch::Receiver<bool>,
     threads: Vec<mpsc::Sender<Command>>,
+    clients: Clients,
 }
 
 impl AcceptLoop {
@@ -35,10 +36,16 @@ impl AcceptLoop {
             requires_credentials: options.require_credentials,
             is_open: watch::channel(true).1,
             threads: Vec::new(),
+            clients: Clients::new(0),
         }
     }
 
-    /// The port refuses connections while this is false.
+    pub fn clients(&self) -> Clients {
+        self.clients.clone()
+    }
+
+    /// While this is false, the port refuses connections, and the open ones end after their current
+    /// requests.
     pub fn listen_while(&mut self, is_open: watch::Receiver<bool>) {
         self.is_open = is_open;
     }
@@ -47,6 +54,7 @@ impl AcceptLoop {
     pub fn add_thread(&mut self) -> ConnectionQueue {
         let (sender, receiver) = mpsc::channel(COMMANDS_MAX);
         self.threads.push(sender);
+        self.clients.add_thread();
         ConnectionQueue::new(receiver)
     }
 
@@ -56,9 +64,15 @@ impl AcceptLoop {
     }
 
     async fn accept_until(mut self, mut listener: Listener, mut shutdown: Task) {
-        let clients = Clients::new(self.threads.len());
+        let mut was_open = true;
         loop {
             let is_open = *self.is_open.borrow_and_update();
+            if is_open != was_open {
+                was_open = is_open;
+                for thread in 0..self.threads.len() {
+                    self.send(thread, if is_open { Command::Resume } else { Command::Drain }).await;
+                }
+            }
             let accepting = async {
                 listener.set_open(is_open)?;
                 listener.accept().await
@@ -69,7 +83,7 @@ impl AcceptLoop {
                 accepted = accepting => accepted,
             };
             match accepted {
-                Ok((socket, from)) => self.admit(Accepted::new(socket, from.ip()), &clients).await,
+                Ok((socket, from)) => self.admit(Accepted::new(socket, from.ip())).await,
                 Err(error) => {
                     // Usually, the process has run out of file descriptors.
                     tracing::warn!(
@@ -84,14 +98,15 @@ impl AcceptLoop {
         // New clients are refused at once, so they can safely try another node.
         drop(listener);
         for thread in 0..self.threads.len() {
-            self.send(thread, Command::Drain).await;
+            self.send(thread, Command::Stop).await;
         }
         for thread in &self.threads {
             thread.closed().await;
         }
     }
 
-    async fn admit(&self, accepted: Accepted, clients: &Clients) {
+    async fn admit(&self, accepted: Accepted) {
+        let clients = &self.clients;
         if let Some((id, thread)) = clients.evict_unauthenticated(self.connections_max) {
             self.send(thread, Command::Close { id }).await;
         }

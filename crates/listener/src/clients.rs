@@ -14,7 +14,7 @@ const ANONYMOUS_PERCENT: usize = 45;
 
 /// Clones share the connections.
 #[derive(Clone)]
-pub(super) struct Clients(Arc<Mutex<State>>);
+pub struct Clients(Arc<Mutex<State>>);
 
 struct State {
     last_id: u64,
@@ -46,6 +46,14 @@ impl Clients {
             refused_stays: 0,
         };
         Clients(Arc::new(Mutex::new(state)))
+    }
+
+    pub(super) fn add_thread(&self) {
+        self.lock().loads.push(0);
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.lock().loads.iter().all(|load| *load == 0)
     }
 
     /// Assigns a connection to the thread with the fewest.

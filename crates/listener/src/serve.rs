@@ -44,6 +44,9 @@ pub trait Service: 'static {
 
     /// Ends each connection after its current request.
     fn drain(&self, tasks: &mut Tasks);
+
+    /// Lets connections stay again, after [`Service::drain`].
+    fn resume(&self);
 }
 
 /// From the accept loop to a thread.
@@ -52,6 +55,8 @@ pub(super) enum Command {
     ServeSurplus(Accepted, Client),
     Close { id: u64 },
     Drain,
+    Resume,
+    Stop,
 }
 
 pub(super) struct Accepted {
@@ -119,7 +124,9 @@ impl ConnectionQueue {
                         tasks.serve_surplus(&service, accepted, client).await;
                     }
                     Some(Command::Close { id }) => tasks.close(id),
-                    Some(Command::Drain) | None => {
+                    Some(Command::Drain) => service.drain(&mut tasks),
+                    Some(Command::Resume) => service.resume(),
+                    Some(Command::Stop) | None => {
                         is_accepting = false;
                         service.drain(&mut tasks);
                     }

@@ -38,6 +38,7 @@ pub struct Report {
     pub replicas: u64,
     pub bytes: u64,
     pub keys: u64,
+    /// The node stops, or it awaits its removal and has no clients left.
     pub shutting_down: bool,
     /// Damaged replicas that must be replaced.
     pub damaged: Vec<ReplicaKey>,

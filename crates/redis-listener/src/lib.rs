@@ -212,4 +212,8 @@ impl Service for RedisServer {
         self.is_stopping.set(true);
         activity::sweep(self);
     }
+
+    fn resume(&self) {
+        self.is_stopping.set(false);
+    }
 }

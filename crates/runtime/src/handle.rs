@@ -87,6 +87,11 @@ impl NodeHandle {
         });
     }
 
+    /// See [`Node::set_has_clients`].
+    pub fn set_has_clients(&self, has_clients: bool) {
+        self.with_node(|node| node.set_has_clients(has_clients));
+    }
+
     /// Connects to the addresses of a joining node.
     ///
     /// # Errors

@@ -149,6 +149,11 @@ impl NodeHandle {
         self.with_node(|node| node.view().was_recovered())
     }
 
+    /// Whether this node is leaving, and has no replicas left.
+    pub fn awaits_removal(&self) -> bool {
+        self.with_node(|node| node.control().awaits_removal(node.id()))
+    }
+
     /// Whether a group with a replica on this node is in a joint configuration.
     pub fn is_changing_members(&self) -> bool {
         self.with_node(|node| node.inspect().any(|group| !group.membership.outgoing.is_empty()))

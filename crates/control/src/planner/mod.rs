@@ -215,15 +215,9 @@ impl<'a> Planner<'a> {
     }
 
     fn remove_emptied(&self) -> Vec<ControlCommand> {
-        let emptied = |node: &NodeId| self.state.replicas_on(*node).next().is_none();
-        let leaving = self
-            .state
-            .nodes
-            .iter()
-            .filter(|(_, record)| record.state.is_leaving())
-            .map(|(node, _)| *node);
-        leaving
-            .filter(emptied)
+        let nodes = self.state.nodes.keys().copied();
+        nodes
+            .filter(|node| self.state.awaits_removal(*node))
             .map(|node| ControlCommand::RemoveNode { node, removal: Removal::Drained })
             .collect()
     }

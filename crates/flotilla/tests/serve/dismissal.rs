@@ -5,9 +5,11 @@ use crate::redis::Redis;
 use crate::{WAIT_MAX, block_on};
 use flotilla_api::redis::Value;
 use flotilla_local_cluster::cluster::{Cluster, redis_specs};
+use rustls::pki_types::{CertificateDer, pem::PemObject};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// A dismissed connection may wait for 10 s. One that need not wait closes well before that.
@@ -94,6 +96,45 @@ fn killed_client_that_keeps_sending_gets_each_reply_and_no_reset() {
     assert_eq!(replies.lines().count(), integer(operator.run("INCRBY n 0")));
 }
 
+fn connect_with_tls(cluster: &Cluster, address: SocketAddr) -> impl Read + Write + use<> {
+    let pem = wait_for("the authority", || block_on(cluster.client().get("/ca.pem")).ok());
+    let mut roots = rustls::RootCertStore::empty();
+    roots.add(CertificateDer::from_pem_slice(&pem).expect("PEM")).expect("a certificate");
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+    let config = rustls::ClientConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()
+        .expect("versions")
+        .with_root_certificates(roots)
+        .with_no_client_auth();
+    let config = Arc::new(config);
+    wait_for("a handshake", || {
+        let name = "localhost".try_into().expect("a name");
+        let mut session = rustls::ClientConnection::new(Arc::clone(&config), name).expect("TLS");
+        let mut socket = Redis::at(address).into_socket();
+        session.complete_io(&mut socket).ok()?;
+        Some(rustls::StreamOwned::new(session, socket))
+    })
+}
+
+#[test]
+fn killed_client_with_tls_gets_each_reply_and_an_orderly_close() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let (cluster, address) = start(dir.path(), 1);
+    let mut operator = Redis::at(address);
+    let mut stream = BufReader::new(connect_with_tls(&cluster, address));
+    let counting = std::thread::spawn(move || {
+        let increment = |_: &usize| {
+            stream.get_mut().write_all(b"INCR n\r\n").expect("sent");
+            // Without the closing alert of TLS, this is an error.
+            stream.read_line(&mut String::new()).expect("an orderly close") > 0
+        };
+        (0..10_000_000).take_while(increment).count()
+    });
+    wait_for("a write", || (integer(operator.run("EXISTS n")) == 1).then_some(()));
+    assert_eq!(integer(operator.run("CLIENT KILL TYPE normal")), 1);
+    assert_eq!(counting.join().expect("no panic"), integer(operator.run("INCRBY n 0")));
+}
+
 #[test]
 fn killed_client_that_does_not_read_is_closed_quickly() {
     let dir = tempfile::tempdir().expect("a temporary directory");
@@ -123,4 +164,93 @@ fn killed_client_of_a_node_that_is_cut_off_is_closed_quickly() {
     operator.run(&kill);
     assert_eq!(socket.read(&mut [0]).expect("an orderly close"), 0);
     assert!(sent.elapsed() < QUICK_CLOSE_TIME);
+}
+
+/// Begins the removal of the last of three nodes.
+fn remove_third_node(cluster: &Cluster) {
+    let remove = ["cluster", "remove", cluster.name(2), "--allow-degraded", "--no-wait"];
+    block_on(cluster.run(&remove)).expect("accepted");
+}
+
+#[test]
+fn workers_of_a_removed_node_get_each_job_that_they_have_taken() {
+    const JOBS: usize = 2_000;
+    const LISTS: usize = 8;
+    const WORKERS: usize = 2 * LISTS;
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let (mut cluster, address) = start(dir.path(), 3);
+    let leaving = cluster.redis_addresses()[2];
+    let mut operator = Redis::at(address);
+    let mut pushed = 0;
+    // Returns how many jobs have left the lists.
+    let mut refill = || {
+        let mut waiting = 0;
+        for list in 0..LISTS {
+            let length = integer(operator.run(&format!("LLEN jobs{list}")));
+            waiting += length;
+            if length < JOBS {
+                operator.run(&format!("LPUSH jobs{list}{}", " job".repeat(JOBS)));
+                waiting += JOBS;
+                pushed += JOBS;
+            }
+        }
+        pushed - waiting
+    };
+    // The pops of one shard commit together, so the lists are in several shards.
+    let workers: [_; WORKERS] = std::array::from_fn(|worker| {
+        let pop = format!("BRPOP jobs{} 0\r\n", worker % LISTS);
+        let sockets = (0..100).map_while(move |_| TcpStream::connect(leaving).ok());
+        std::thread::spawn(move || sockets.map(|socket| work(socket, &pop)).sum::<usize>())
+    });
+    wait_for("pops", || (refill() > 0).then_some(()));
+    remove_third_node(&cluster);
+    wait_for("the end of the node", || {
+        refill();
+        cluster.has_ended(2).then_some(())
+    });
+    let delivered: usize = workers.map(|worker| worker.join().expect("no panic")).iter().sum();
+    assert_eq!(delivered, refill());
+    assert!(cluster.reports_removal(2));
+}
+
+#[test]
+fn removal_that_waits_for_a_client_can_be_undone_and_has_a_limit() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let (mut cluster, _) = start(dir.path(), 3);
+    let (http, redis) = (cluster.addresses()[2], cluster.redis_addresses()[2]);
+    let begin_put = |length: usize| {
+        let mut socket = TcpStream::connect(http).expect("a connection");
+        socket.set_read_timeout(Some(WAIT_MAX)).expect("a timeout");
+        let head =
+            format!("PUT /v1/kv/k HTTP/1.1\r\nHost: {http}\r\nContent-Length: {length}\r\n\r\n");
+        socket.write_all(head.as_bytes()).expect("sent");
+        socket
+    };
+    let wait_for_ports = |are_open: bool| {
+        for port in [http, redis] {
+            wait_for("the port", || (TcpStream::connect(port).is_ok() == are_open).then_some(()));
+        }
+    };
+
+    let mut put = begin_put(1000);
+    remove_third_node(&cluster);
+    wait_for_ports(false);
+    block_on(cluster.run(&["cluster", "drain", cluster.name(2), "--undo"])).expect("undone");
+    wait_for_ports(true);
+    put.write_all(&[b'v'; 1000]).expect("sent");
+    let mut status = [0; 10];
+    put.read_exact(&mut status).expect("a response");
+    assert_eq!(&status, b"HTTP/1.1 2");
+    let mut client = Redis::at(redis);
+    block_on(cluster.wait_settled()).expect("settled");
+    assert_eq!(integer(client.run("STRLEN k")), 1000);
+
+    let mut put = begin_put(100_000);
+    remove_third_node(&cluster);
+    wait_for("the end of the node", || {
+        // The body never stalls, and is never complete.
+        let _ = put.write_all(b"v");
+        cluster.has_ended(2).then_some(())
+    });
+    assert!(cluster.reports_removal(2));
 }

@@ -7,6 +7,7 @@
 //! | `control_copy` | whether this node's copy of the control state is the latest |
 //! | `control_sender`, `control_receiver` | how nodes update these copies |
 //! | `join`, `operator` | requests of new nodes and of operators |
+//! | `removals` | removals that wait for the clients of their nodes |
 //! | `status_requests` | requests that wait for new reports |
 //! | [`recovery`] | groups that lost their quorum permanently |
 //!
@@ -20,6 +21,7 @@ pub(crate) mod control_sender;
 mod join;
 mod operator;
 pub mod recovery;
+mod removals;
 mod reports;
 mod status_requests;
 #[cfg(test)]
@@ -44,6 +46,7 @@ use flotilla_types::{Feature, Instant, LogIndex, NodeId, Term};
 use join::Joins;
 use operator::OperatorRequests;
 use recovery::{RecoverRequest, Surveys};
+use removals::Removals;
 pub(crate) use reports::{Led, Reports};
 use status_requests::StatusRequests;
 
@@ -60,6 +63,7 @@ pub(crate) struct Cluster {
     operator_requests: OperatorRequests,
     surveys: Surveys,
     plan_cache: PlanCache,
+    removals: Removals,
     resharder: Resharder,
     last_allowances: (Instant, Allowances),
     pub(crate) judge: Judge,
@@ -77,6 +81,7 @@ impl Cluster {
             operator_requests: OperatorRequests::default(),
             surveys: Surveys::default(),
             plan_cache: PlanCache::default(),
+            removals: Removals::default(),
             resharder: Resharder::default(),
             last_allowances: Default::default(),
             judge: Judge::default(),
@@ -141,6 +146,7 @@ impl Cluster {
     pub(crate) fn plan(&mut self, control: &ControlGroup, cx: &Context, turn: &mut Turn) {
         if !control.leads {
             self.plan_cache = PlanCache::default();
+            self.removals = Removals::default();
             self.resharder = Resharder::default();
         }
         if cx.control.allows(Feature::Verdicts) && control.membership.is_some() {
@@ -157,6 +163,7 @@ impl Cluster {
         if commands.is_empty() {
             commands = self.plan_cache.plan(&cx.control, &observed, &plan_limits(&observed, cx));
         }
+        self.removals.hold_back(&mut commands, &self.reports, &observed, cx);
         let rules = cx.config.shard_rules;
         commands.extend(self.resharder.plan(&cx.control, &observed, rules, cx.now.instant));
         commands.extend(cx.control.next_upgrade_step(cx.time()));

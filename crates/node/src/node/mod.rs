@@ -77,6 +77,7 @@ pub struct Node {
     /// Another node has asked for a report.
     report_is_due: bool,
     figures: Figures,
+    has_clients: bool,
 }
 
 impl Node {
@@ -130,6 +131,7 @@ impl Node {
             next_report: now.instant,
             report_is_due: false,
             figures: Figures::default(),
+            has_clients: false,
             identity,
             cx,
             turn,
@@ -148,6 +150,11 @@ impl Node {
     /// The measurements of the process, for the next reports.
     pub fn figures_mut(&mut self) -> &mut Figures {
         &mut self.figures
+    }
+
+    /// Whether clients are connected, or can connect. The removal of this node waits for them.
+    pub fn set_has_clients(&mut self, has_clients: bool) {
+        self.has_clients = has_clients;
     }
 
     /// Caches give way according to these figures.

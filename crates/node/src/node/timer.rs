@@ -114,7 +114,8 @@ impl Node {
         }
         shards.measure_load(cx);
         shards.note_free_bytes(figures.disk_free_bytes);
-        let report = Report { figures: figures.clone(), ..shards.report(cx) };
+        let mut report = Report { figures: figures.clone(), ..shards.report(cx) };
+        report.shutting_down |= !self.has_clients && cx.control.awaits_removal(cx.me);
         let encoded = report.encode();
         for voter in cx.control.planners() {
             if voter == cx.me {

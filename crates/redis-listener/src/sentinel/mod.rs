@@ -131,13 +131,11 @@ impl SentinelShared {
 impl Service for SentinelServer {
     async fn serve(self: Rc<Self>, socket: TcpStream, from: IpAddr, client: Client) {
         let mut is_draining = self.is_draining.subscribe();
-        let mut is_open = self.shared.is_open();
         tokio::select! {
             // A subscriber first gets its last messages.
             biased;
             _ = connection::serve(&self, socket, from, &client) => {}
             _ = is_draining.wait_for(|is_draining| *is_draining) => {}
-            _ = is_open.wait_for(|is_open| !is_open) => {}
         }
     }
 
@@ -159,5 +157,9 @@ impl Service for SentinelServer {
 
     fn drain(&self, _tasks: &mut Tasks) {
         self.is_draining.send_replace(true);
+    }
+
+    fn resume(&self) {
+        self.is_draining.send_replace(false);
     }
 }

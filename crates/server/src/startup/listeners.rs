@@ -4,6 +4,7 @@
 //! The HTTP servers start first and answer probes. Once the node runs, each thread gets a handle to
 //! it and starts its Redis server.
 
+use super::removal::ClientPorts;
 use super::sockets::RedisSocket;
 use flotilla_gateway::Admission;
 use flotilla_host::async_thread::{AsyncThread, Spawner, spawn_in};
@@ -31,6 +32,7 @@ pub(super) struct Listeners {
     admission: Arc<Admission>,
     options: ListenerOptions,
     accept_loops: JoinSet<()>,
+    client_ports: ClientPorts,
     /// An accept loop shuts down when its sender is dropped.
     shutdowns: Vec<oneshot::Sender<()>>,
     /// The servers on the loop's thread, if there are no connection threads.
@@ -82,6 +84,7 @@ impl Listeners {
             admission,
             options,
             accept_loops: JoinSet::new(),
+            client_ports: ClientPorts::new(),
             shutdowns: Vec::new(),
             on_loop: None,
             threads,
@@ -114,6 +117,7 @@ impl Listeners {
         if self.threads.is_empty() {
             self.on_loop = Some(Servers::start(http, accept.add_thread(), progress.clone()));
         }
+        self.client_ports.add(&mut accept);
         self.spawn(accept, listener);
     }
 
@@ -141,6 +145,10 @@ impl Listeners {
                 thread.send(NodeStarted { relay: driver.add_relay(), redis: redis.pop(), done });
             let _ = is_done.await;
         }
+    }
+
+    pub(super) fn client_ports(&self) -> ClientPorts {
+        self.client_ports.clone()
     }
 
     /// Sends the clients of Sentinels to other nodes.
@@ -175,6 +183,7 @@ impl Listeners {
             let shared = Arc::clone(&shared);
             starts.push(RedisStart { shared, queue, rng: rng.fork(), sentinel: None });
         }
+        self.client_ports.add(&mut accept);
         self.spawn(accept, socket.listener);
         if let Some(socket) = socket.sentinel {
             self.accept_sentinel(socket, id, shared, &mut starts);

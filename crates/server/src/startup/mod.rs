@@ -11,6 +11,7 @@ pub mod join;
 mod listeners;
 pub(crate) mod local_access;
 mod profile;
+mod removal;
 mod second_cluster;
 mod sockets;
 mod stop;
@@ -165,7 +166,9 @@ async fn start_and_serve(
     listeners.serve(&mut driver, sockets.redis, &mut start.rng).await;
     let runtime = driver.runtime();
     let https_works = start.wait_for_https(runtime.handle());
-    let _tasks = start.spawn_tasks(&runtime, sockets.peer, key, data_dir.clone());
+    let mut tasks = start.spawn_tasks(&runtime, sockets.peer, key, data_dir.clone());
+    let client_ports = listeners.client_ports();
+    spawn_in(&mut tasks, Box::pin(client_ports.close_before_removal(runtime.handle().clone())));
 
     let mut claim = None;
     let yield_to_claim = async {
