@@ -40,8 +40,9 @@ impl RequestSize {
         let is_slow = took >= timeout / 2;
         if is_slow && has_failed {
             self.0.fetch_min((bytes / 2).max(1), Relaxed);
-        } else if !is_slow && !has_failed {
-            self.0.fetch_max(bytes + bytes / 4 + 1, Relaxed);
+        } else if !has_failed {
+            let growth = if is_slow { bytes / 32 } else { bytes / 4 };
+            self.0.fetch_max(bytes + growth + 1, Relaxed);
         }
     }
 }
@@ -69,7 +70,7 @@ mod tests {
             let size = RequestSize::default();
             let mut results = (0..100).map(|_| send(&size, bytes_per_second, Duration::ZERO));
             assert!(results.by_ref().take(10).any(|lines| lines.is_some()), "within a minute");
-            assert!(results.all(|lines| lines.is_some()));
+            assert!(results.filter(Option::is_none).count() <= 100 / 3);
             let later = Vec::from_iter((0..30).map(|_| send(&size, 1 << 30, Duration::ZERO)));
             assert_eq!(later.last(), Some(&Some(512)));
         }
@@ -79,5 +80,7 @@ mod tests {
     fn distant_cluster_keeps_its_full_requests() {
         let size = RequestSize::default();
         assert!((0..10).all(|_| send(&size, 1 << 30, TIMEOUT / 5 * 4) == Some(512)));
+        size.note(Attempt { bytes: 1_000, took: TIMEOUT, has_failed: true }, TIMEOUT);
+        assert!((0..200).any(|_| send(&size, 1 << 30, TIMEOUT / 5 * 4) == Some(512)));
     }
 }
