@@ -30,14 +30,14 @@ pub(crate) fn follow(data_dir: &Path) {
         target: LOG_TARGET,
         "a disk quota has refused a write: it now counts as the size of the disk"
     );
-    let mut known = Quota { used_bytes: allocated_bytes(data_dir), free_bytes: 0 };
+    let mut known = Quota { used_bytes: count_used_bytes(data_dir), free_bytes: 0 };
     let mut was_low = true;
     let mut probe_due = Instant::now();
     loop {
         quota::publish(Some(known));
         was_low = is_low(known.free_bytes, known.limit_bytes(), was_low);
         std::thread::sleep(COUNT_INTERVAL);
-        let used_bytes = allocated_bytes(data_dir);
+        let used_bytes = count_used_bytes(data_dir);
         // A probe would take the space of a running merge.
         let is_growing = used_bytes > known.used_bytes;
         known = Quota { used_bytes, free_bytes: known.limit_bytes().saturating_sub(used_bytes) };
@@ -65,7 +65,7 @@ fn probe(data_dir: &Path) -> Quota {
     let mut free_bytes = 0;
     // The node cannot use more space than this, whatever the error is.
     let _ = fill(data_dir, &mut free_bytes);
-    Quota { used_bytes: allocated_bytes(data_dir), free_bytes }
+    Quota { used_bytes: count_used_bytes(data_dir), free_bytes }
 }
 
 fn fill(data_dir: &Path, written: &mut u64) -> io::Result<()> {
@@ -84,6 +84,10 @@ fn fill(data_dir: &Path, written: &mut u64) -> io::Result<()> {
         }
     }
     Ok(())
+}
+
+fn count_used_bytes(data_dir: &Path) -> u64 {
+    allocated_bytes(data_dir) + quota::reserved_bytes()
 }
 
 /// It skips the files that disappear meanwhile.

@@ -455,7 +455,7 @@ impl Driver {
         }
         let now = self.shared.clock.instant();
         let merges = self.readers.store().merge_status();
-        self.compactions.excuse(self.store.watch(), merges.read_bytes + merges.sampled_rows, now);
+        self.compactions.excuse(self.store.watch(), merges.read_bytes + merges.minor_steps, now);
         for (name, watch) in [("log", self.log.watch()), ("apply", self.store.watch())] {
             let busy = watch.busy(now);
             if busy > STUCK_AFTER {

@@ -23,6 +23,7 @@ struct SmallStore {
     /// The bytes that [`StateStore::release_reserve`] frees.
     reserve: Arc<AtomicUsize>,
     is_persist_due: Arc<AtomicBool>,
+    is_merging: Arc<AtomicBool>,
 }
 
 impl StateStore for SmallStore {
@@ -66,6 +67,10 @@ impl StateStore for SmallStore {
         self.reserve.load(SeqCst) > 0
     }
 
+    fn ask_merge_for_tables(&self, _prefix: &[u8]) -> bool {
+        self.is_merging.load(SeqCst)
+    }
+
     fn is_persist_due(&self) -> bool {
         self.is_persist_due.load(SeqCst)
     }
@@ -77,6 +82,7 @@ fn store(free: usize) -> SmallStore {
         free: Arc::new(AtomicUsize::new(free)),
         reserve: Arc::default(),
         is_persist_due: Arc::default(),
+        is_merging: Arc::default(),
     }
 }
 
@@ -116,6 +122,10 @@ fn deleted_rows_do_not_fill_the_memory() {
     store.is_persist_due.store(true, SeqCst);
     assert!(applier.sweep(4).expect("no fault") && count() == 9);
     store.is_persist_due.store(false, SeqCst);
+    // After that merge, its tables can be dropped whole.
+    store.is_merging.store(true, SeqCst);
+    assert!(!applier.sweep(4).expect("no fault") && count() == 9);
+    store.is_merging.store(false, SeqCst);
     assert!(applier.sweep(4).expect("no fault") && count() == 5);
 }
 

@@ -284,14 +284,18 @@ impl<S: StateStore> Applier<S> {
         self.installing.remove(&(replica, generation));
     }
 
-    /// Deletes up to `rows_max` rows of dead generations and returns whether there are more. Skips
-    /// generations with damaged rows.
+    /// Deletes up to `rows_max` rows of dead generations and returns whether to continue soon.
+    /// Skips generations with damaged rows.
     pub fn sweep(&mut self, rows_max: usize) -> Result<bool, ApplyError> {
         self.check()?;
         let Some(generation) = self.next_to_sweep() else { return Ok(false) };
         // On a full disk, the deleted rows would otherwise fill the memory.
         if !self.drop_tables(generation)? || self.store.is_persist_due() {
             return Ok(true);
+        }
+        // The next regular sweep drops them. Until then, nothing needs a checkpoint.
+        if self.store.ask_merge_for_tables(&layout::data_prefix(generation.0, generation.1)) {
+            return Ok(false);
         }
         let resumed =
             self.sweep_from.take().filter(|(swept, _)| *swept == generation).map(|(_, from)| from);

@@ -6,14 +6,15 @@
 
 use std::io::{self, ErrorKind};
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
 static HAS_REFUSED: AtomicBool = AtomicBool::new(false);
+static RESERVED_BYTES: AtomicU64 = AtomicU64::new(0);
 static KNOWN: Mutex<Option<Quota>> = Mutex::new(None);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Quota {
-    /// The size of the data directory.
+    /// The size of the data directory, with the reserve of the store.
     pub used_bytes: u64,
     /// How much it can still grow.
     pub free_bytes: u64,
@@ -36,6 +37,15 @@ pub(crate) fn note_if_full(error: &io::Error) -> bool {
 /// Whether a quota has refused a write since the last call.
 pub fn take_refusal() -> bool {
     HAS_REFUSED.swap(false, Relaxed)
+}
+
+/// The store's reserve counts against the quota, but is in no directory.
+pub fn reserved_bytes() -> u64 {
+    RESERVED_BYTES.load(Relaxed)
+}
+
+pub(crate) fn note_reserve(bytes: u64) {
+    RESERVED_BYTES.store(bytes, Relaxed);
 }
 
 pub fn publish(quota: Option<Quota>) {

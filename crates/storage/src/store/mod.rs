@@ -89,9 +89,10 @@ pub struct CheckpointAdvice {
 /// The work of [`StateStore::compact`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MergeStatus {
-    /// One of these two rises while a step makes progress.
+    /// Rises while a merge makes progress.
     pub read_bytes: u64,
-    pub sampled_rows: u64,
+    /// Counts the other progress: sampled rows, and moves of whole tables.
+    pub minor_steps: u64,
     /// The rows that wait for a merge, before compression.
     pub backlog_bytes: u64,
     /// The estimated space of replaced and deleted rows.
@@ -196,6 +197,12 @@ pub trait StateStore: Clone + Send + Sync + 'static {
 
     /// Whether [`StateStore::drop_tables_within`] would free much space.
     fn has_tables_within(&self, _prefix: &[u8]) -> bool {
+        false
+    }
+
+    /// Whether the running merge keeps much of that space. The next one then waits briefly for
+    /// [`StateStore::drop_tables_within`].
+    fn ask_merge_for_tables(&self, _prefix: &[u8]) -> bool {
         false
     }
 

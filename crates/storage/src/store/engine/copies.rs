@@ -9,6 +9,7 @@ use crate::store::layout::prefix_end;
 use crate::store::{StoreError, WriteBatch};
 use lsm_tree::mvcc_stream::MvccStream;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::thread::JoinHandle;
 
@@ -135,13 +136,25 @@ impl Engine {
     }
 
     pub(super) fn has_tables_within(&self, prefix: &[u8]) -> bool {
+        self.is_worth_dropping(prefix, &lock(&self.merges.claim))
+    }
+
+    pub(super) fn ask_merge_for_tables(&self, prefix: &[u8]) -> bool {
         let claim = lock(&self.merges.claim);
-        file_bytes(&droppable(&self.tables(), prefix, &claim))
+        let is_kept = !claim.is_empty() && self.is_worth_dropping(prefix, &Claim::default());
+        self.merges.is_drop_waiting.fetch_or(is_kept, Relaxed);
+        is_kept
+    }
+
+    fn is_worth_dropping(&self, prefix: &[u8], claim: &Claim) -> bool {
+        file_bytes(&droppable(&self.tables(), prefix, claim))
             > self.options.table_bytes.0 / DROPPED_PART_MIN
     }
 
     pub(super) fn drop_tables_within(&self, prefix: &[u8]) -> Result<(), StoreError> {
         let claim = lock(&self.merges.claim);
+        self.merges.is_drop_waiting.store(false, Relaxed);
+        self.merges.dropped.notify_all();
         let removed = droppable(&self.tables(), prefix, &claim);
         let dropped =
             self.change(Change { removed, added: Vec::new(), run: None, keeps_rows: false });

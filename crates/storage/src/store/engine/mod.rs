@@ -75,7 +75,7 @@ struct Engine {
     newest: Mutex<Arc<Tables>>,
     /// Replaced tables. The last reference deletes the file, which readers must not wait for.
     unlisted: Mutex<Vec<Arc<Table>>>,
-    reserve: Mutex<Reserve>,
+    reserve: Reserve,
     directory: PathBuf,
     disk: FileDisk,
     folder: Folder,
@@ -129,7 +129,7 @@ impl EngineStore {
             list: Mutex::new(list),
             newest: Mutex::new(Arc::new(tables)),
             unlisted: Mutex::default(),
-            reserve: Mutex::default(),
+            reserve: Reserve::default(),
             directory: directory.to_owned(),
             disk,
             folder,
@@ -164,7 +164,7 @@ impl Engine {
         }
         let drops_rows = !change.keeps_rows && !change.removed.is_empty();
         if replaced.is_err() && drops_rows {
-            lock(&self.reserve).release();
+            self.reserve.release();
         }
         replaced?;
         *lock(&self.newest) = Arc::new(new);
@@ -265,6 +265,10 @@ impl StateStore for EngineStore {
         self.0.has_tables_within(prefix)
     }
 
+    fn ask_merge_for_tables(&self, prefix: &[u8]) -> bool {
+        self.0.ask_merge_for_tables(prefix)
+    }
+
     fn drop_tables_within(&self, prefix: &[u8]) -> Result<(), StoreError> {
         self.0.drop_tables_within(prefix)
     }
@@ -275,12 +279,12 @@ impl StateStore for EngineStore {
     }
 
     fn copy_space(&self) -> CopySpace {
-        let reserve = lock(&self.0.reserve).bytes;
+        let reserve = self.0.reserve.bytes();
         self.0.space().for_copy(reserve)
     }
 
     fn release_reserve(&self) {
-        lock(&self.0.reserve).release();
+        self.0.reserve.release();
     }
 
     fn compact(&self) -> Result<bool, StoreError> {

@@ -283,6 +283,10 @@ impl<S: StateStore> StateStore for RecentStore<S> {
         self.engine.has_tables_within(prefix)
     }
 
+    fn ask_merge_for_tables(&self, prefix: &[u8]) -> bool {
+        self.engine.ask_merge_for_tables(prefix)
+    }
+
     fn drop_tables_within(&self, prefix: &[u8]) -> Result<(), StoreError> {
         self.change_engine(|| self.engine.drop_tables_within(prefix))
     }

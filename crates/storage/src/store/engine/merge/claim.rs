@@ -54,7 +54,7 @@ impl Claim {
         self.runs_end.max(LEVELS)
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(in crate::store::engine) fn is_empty(&self) -> bool {
         self.runs_end == 0
     }
 }

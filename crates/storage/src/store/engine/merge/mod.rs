@@ -29,7 +29,7 @@ use plan::{History, Situation, Step};
 use rewrite::Stop;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Condvar, Mutex};
 
 pub(super) use choice::{Extent, LEVELS, file_bytes, overlapping};
 pub(super) use claim::Claim;
@@ -43,6 +43,9 @@ pub(super) struct Merges {
     /// While a thread holds it, no step begins. That thread may remove tables and change levels,
     /// except those of the claim.
     pub(super) claim: Mutex<Claim>,
+    /// Whether tables of the claim are about to be dropped. It changes under the lock of the claim.
+    pub(super) is_drop_waiting: AtomicBool,
+    pub(super) dropped: Condvar,
     pub(super) brake: Brake,
     pub(super) pacer: Mutex<Option<Box<dyn CompactionPacer>>>,
     is_stopped: AtomicBool,
@@ -50,7 +53,7 @@ pub(super) struct Merges {
     /// By checkpoints, since the start.
     written_rows: AtomicU64,
     read_bytes: AtomicU64,
-    sampled_rows: AtomicU64,
+    minor_steps: AtomicU64,
     backlog_bytes: AtomicU64,
     garbage_bytes: AtomicU64,
     reserved_bytes: AtomicU64,
@@ -88,8 +91,8 @@ impl Merges {
         self.brake.update(|account| account.note_merged(bytes));
     }
 
-    fn note_sampled(&self, row_bytes: u64) {
-        self.sampled_rows.fetch_add(1, Relaxed);
+    fn note_minor_step(&self, row_bytes: u64) {
+        self.minor_steps.fetch_add(1, Relaxed);
         self.brake.update(|account| account.note_merged(row_bytes));
     }
 
@@ -102,7 +105,7 @@ impl Merges {
     pub(super) fn status(&self) -> MergeStatus {
         MergeStatus {
             read_bytes: self.read_bytes.load(Relaxed),
-            sampled_rows: self.sampled_rows.load(Relaxed),
+            minor_steps: self.minor_steps.load(Relaxed),
             backlog_bytes: self.backlog_bytes.load(Relaxed),
             garbage_bytes: self.garbage_bytes.load(Relaxed),
             extra_bytes: self.reserved_bytes.load(Relaxed) + self.output_bytes.load(Relaxed),
@@ -121,6 +124,7 @@ impl Engine {
         if merges.is_stopped() {
             return Ok(false);
         }
+        self.wait_for_drop();
         self.delete_unused();
         let table_bytes = self.options.table_bytes.0;
         let is_short = plan::need(self.space(), table_bytes) != Need::Low;
@@ -136,7 +140,7 @@ impl Engine {
         let has_more = matches!(result, Ok(true));
         merges.set_merging(has_more);
         let (space, store_bytes) = (self.space(), self.tables().totals.file_bytes);
-        lock(&self.reserve).adapt(&self.disk, space, store_bytes, table_bytes);
+        self.reserve.adapt(&self.disk, space, store_bytes, table_bytes);
         if !has_more {
             self.count_backlog();
         }
@@ -157,7 +161,7 @@ impl Engine {
             let cleaned_bytes_end = step.cleaned_bytes_end();
             let rewritten = match step {
                 Step::ReleaseReserve => {
-                    lock(&self.reserve).release();
+                    self.reserve.release();
                     continue;
                 }
                 Step::Sample { .. } if has_sampled => return Ok(true),
@@ -199,7 +203,7 @@ impl Engine {
         // In this order, the tables have at least these rows.
         let written_rows = self.merges.written_rows.load(Acquire);
         let tables = self.tables();
-        let reserved_bytes = lock(&self.reserve).bytes;
+        let reserved_bytes = self.reserve.bytes();
         let now = Situation {
             space: self.space(),
             table_bytes: self.options.table_bytes.0,
@@ -240,7 +244,7 @@ impl Engine {
             if self.merges.is_stopped() {
                 return Err(Stop::Stopped);
             }
-            let note_sampled = |bytes| self.merges.note_sampled(bytes);
+            let note_sampled = |bytes| self.merges.note_minor_step(bytes);
             garbage::estimate(table, run, tables, written_rows, note_sampled)?;
         }
         Ok(())
@@ -249,7 +253,7 @@ impl Engine {
     pub(super) fn count_backlog(&self) {
         let tables = self.tables();
         let table_bytes = tables.totals.sizes(&self.options).table_bytes;
-        self.merges.reserved_bytes.store(lock(&self.reserve).bytes, Relaxed);
+        self.merges.reserved_bytes.store(self.reserve.bytes(), Relaxed);
         self.merges.backlog_bytes.store(choice::backlog_bytes(&tables.runs, table_bytes), Relaxed);
         self.merges.garbage_bytes.store(garbage::total_bytes(&tables.runs), Relaxed);
     }

@@ -1,5 +1,5 @@
-//! Who waits for whom: merges for the pacer while they are not urgent (decision 70), and
-//! checkpoints for a place in the list of tables. Writes wait at the [`brake`](super::brake).
+//! Who waits for whom: merges for the pacer while they are not urgent (decision 70) and for drops,
+//! and checkpoints for a place in the list of tables. Writes wait at the [`brake`](super::brake).
 //!
 //! A paused merge holds no lock that a read or a checkpoint needs.
 
@@ -11,10 +11,14 @@ use crate::store::StoreError;
 use crate::store::engine::{Engine, RUNS_END, disk_full, lock};
 use lsm_tree::SeqNo;
 use std::sync::MutexGuard;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 pub(in crate::store::engine) const RUNS_URGENT: usize = RUNS_DUE + 2;
 /// With more, a checkpoint first merges the newest ones itself.
 const RUNS_SELF_MERGING: usize = 220;
+/// A node looks for the tables of removed replicas once a second.
+const DROP_TIME_MAX: Duration = Duration::from_secs(3);
 
 impl Engine {
     /// Blocks until the merge may continue or must end.
@@ -25,6 +29,21 @@ impl Engine {
             && plan::need(self.space(), self.options.table_bytes.0) == Need::Low
             && lock(&self.merges.pacer).as_mut().is_some_and(|pacer| pacer.pause())
         {}
+    }
+
+    /// Call this between two steps. Otherwise they could keep the tables of a removed replica
+    /// claimed, and its rows would be merged again and again.
+    pub(super) fn wait_for_drop(&self) {
+        let merges = &self.merges;
+        let claim = lock(&merges.claim);
+        if !merges.is_drop_waiting.load(Relaxed) {
+            return;
+        }
+        // The thread that drops them also writes.
+        merges.set_merging(false);
+        let is_waiting = |_: &mut _| merges.is_drop_waiting.load(Relaxed);
+        let _claim = merges.dropped.wait_timeout_while(claim, DROP_TIME_MAX, is_waiting);
+        merges.is_drop_waiting.store(false, Relaxed);
     }
 
     /// Call this before a new run is added. The brake keeps large checkpoints from filling the

@@ -81,6 +81,7 @@ pub(super) fn merge(
     let is_move = merge.is_move();
     let Merge { upper, lower, target, .. } = merge;
     if is_move {
+        engine.merges.note_minor_step(0);
         return Ok(engine.change(Change {
             removed: upper.concat(),
             added: upper.concat(),

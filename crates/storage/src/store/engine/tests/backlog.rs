@@ -113,6 +113,33 @@ fn copies_and_drops_pass_a_running_step_without_ending_it() {
 }
 
 #[test]
+fn tables_of_the_running_step_are_dropped_before_the_next_one() {
+    let (_directory, store) = with_checkpoints(0);
+    let write_replica = |numbers: std::ops::Range<u64>| {
+        for number in numbers {
+            let rows = (0..16).map(|at| put(key_of(1, at << 32 | number)));
+            store.write_sorted(&mut rows.into_iter()).expect("there is space");
+        }
+    };
+    write_replica(0..70);
+    during_step(&store, |_resume| {
+        assert!(!store.has_tables_within(&prefix_of(1)));
+        assert!(store.ask_merge_for_tables(&prefix_of(1)));
+        assert!(!store.ask_merge_for_tables(&prefix_of(2)));
+    });
+    let read_bytes = store.merge_status().read_bytes;
+    write_replica(70..140);
+    assert!(store.slows_writes());
+    std::thread::scope(|scope| {
+        let next_step = scope.spawn(|| store.compact());
+        // The merges stop counting as such while they wait.
+        wait_until(|| !store.slows_writes() || next_step.is_finished());
+        store.drop_tables_within(&prefix_of(1)).expect("there is space");
+    });
+    assert_eq!((store.disk_bytes(), store.merge_status().read_bytes), (0, read_bytes));
+}
+
+#[test]
 fn writes_follow_merges_that_run_only_while_they_wait() {
     let (_directory, engine) = with_checkpoints(0);
     let store = RecentStore::with_checkpoint_bytes(engine.clone(), 48 << 10);

@@ -47,7 +47,7 @@ fn key_of(replica: u64, number: u64) -> Bytes {
 fn used_bytes(engine: &Engine) -> u64 {
     let files = engine.folder.path.read_dir().expect("a folder").flatten();
     let table_bytes: u64 = files.flat_map(|file| file.metadata()).map(|file| file.len()).sum();
-    table_bytes + lock(&engine.reserve).bytes
+    table_bytes + engine.reserve.bytes()
 }
 
 impl CompactionPacer for Arc<AtomicU64> {

@@ -29,12 +29,12 @@ fn on_full_disk(
     compact_all(&store);
     store.write(deletes(RowKind::Key, deleted)).expect("there is space");
     store.0.faults.capacity.store(used_bytes(&store.0), Relaxed);
-    assert!(lock(&store.0.reserve).bytes > 0);
+    assert!(store.0.reserve.bytes() > 0);
     (directory, RecentStore::new(store))
 }
 
 fn has_reserve(store: &Store) -> bool {
-    lock(&store.engine().0.reserve).bytes > 0
+    store.engine().0.reserve.bytes() > 0
 }
 
 /// Returns the bytes that they have freed.
