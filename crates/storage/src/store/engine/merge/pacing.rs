@@ -17,7 +17,7 @@ use std::time::Duration;
 pub(in crate::store::engine) const RUNS_URGENT: usize = RUNS_DUE + 2;
 /// With more, a checkpoint first merges the newest ones itself.
 const RUNS_SELF_MERGING: usize = 220;
-/// A node looks for the tables of removed replicas once a second.
+/// A node looks for the tables of removed replicas twice a second.
 const DROP_TIME_MAX: Duration = Duration::from_secs(3);
 
 impl Engine {
