@@ -26,7 +26,7 @@ pub const LARGE_REQUEST_BYTES: usize = 64 << 10;
 /// The estimated size of a request without keys and values.
 const FIXED_BYTES: usize = 256;
 /// The reply to a pop may be the only copy of a job, so its client waits longer for the outcome.
-const POP_SETTLE_TIME: Duration = Duration::from_secs(30);
+pub const POP_SETTLE_TIME: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Request {

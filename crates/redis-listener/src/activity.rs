@@ -1,11 +1,12 @@
 //! Records what each connection waits for. Dismisses those that have waited too long, and limits
-//! the time that a dismissed one has for its last replies (decision 100).
+//! the time that a dismissed one has for its last replies (decision 103).
 
 use crate::{RedisServer, surplus};
 use flotilla_api::http::TIMEOUT_DEFAULT;
 use flotilla_listener::access::{Identity, identify};
 use flotilla_listener::clients::Client;
 use flotilla_protocol::access::TokenHash;
+use flotilla_protocol::request::POP_SETTLE_TIME;
 use flotilla_redis::Dismissal;
 use flotilla_redis::sentinel::SentinelNode;
 use std::cell::Cell;
@@ -24,8 +25,13 @@ const UNREAD_TIME_MAX: Duration = Duration::from_secs(60);
 const CROWDED_UNREAD_TIME_MAX: Duration = Duration::from_secs(1);
 /// The same once the client is dismissed.
 const DISMISSED_UNREAD_TIME_MAX: Duration = Duration::from_secs(1);
-/// A dismissed connection has as long for its last replies as a request has for its result.
-const DISMISSED_TIME_MAX: Duration = TIMEOUT_DEFAULT;
+/// A dismissed connection outlasts its pop in flight, and then has some time to send the job.
+const DISMISSED_TIME_MAX: Duration = POP_SETTLE_TIME.saturating_add(Duration::from_secs(5));
+/// The same while the server stops. The removal of a node waits only a little longer.
+const STOPPING_TIME_MAX: Duration = TIMEOUT_DEFAULT;
+/// Commands in flight may survive a shorter cut-off. The Sentinel of a node that is cut off
+/// dismisses its clients only after a longer time, so those close at once.
+const CUT_OFF_TIME_MAX: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Wait {
@@ -45,6 +51,8 @@ pub(super) enum Wait {
 pub(super) struct Activity {
     wait: Cell<Wait>,
     since_sweep: Cell<u32>,
+    /// Since when the socket has taken none of the waiting replies.
+    unread_since: Cell<Option<u32>>,
     /// When it was opened, if it is over the limit of connections.
     surplus_since: Option<u32>,
     token: Cell<Option<TokenHash>>,
@@ -52,6 +60,28 @@ pub(super) struct Activity {
     dismissed_since: Cell<Option<u32>>,
     /// It is dismissed, and may not wait for anything any more.
     is_overdue: Cell<bool>,
+}
+
+/// The facts that decide how long a dismissed connection may wait.
+#[derive(Clone, Copy, Default)]
+struct Situation {
+    wait: Wait,
+    is_stopping: bool,
+    dismissed_time: Duration,
+    unread_time: Duration,
+    cut_off_time: Duration,
+}
+
+impl Situation {
+    fn is_overdue(self) -> bool {
+        match self.wait {
+            Wait::Handshake => true,
+            Wait::ClientToRead if self.unread_time >= DISMISSED_UNREAD_TIME_MAX => true,
+            // Shards may still serve a node that is cut off, and a stop has a short limit anyway.
+            _ if self.is_stopping => self.dismissed_time > STOPPING_TIME_MAX,
+            _ => self.dismissed_time > DISMISSED_TIME_MAX || self.cut_off_time >= CUT_OFF_TIME_MAX,
+        }
+    }
 }
 
 /// An open connection. Sweeps check it until this is dropped.
@@ -65,6 +95,13 @@ impl Activity {
     pub(super) fn begin(&self, wait: Wait, sweep: u32) {
         self.wait.set(wait);
         self.since_sweep.set(sweep);
+        if wait == Wait::ClientToRead {
+            self.unread_since.update(|since| since.or(Some(sweep)));
+        }
+    }
+
+    pub(super) fn note_sent(&self) {
+        self.unread_since.set(None);
     }
 
     pub(super) fn note_token(&self, token: Option<TokenHash>) {
@@ -99,20 +136,21 @@ impl Activity {
         }
         let since = self.dismissed_since.get().unwrap_or(server.sweeps.get());
         self.dismissed_since.set(Some(since));
-        let is_futile = match self.wait.get() {
-            Wait::Handshake => true,
-            Wait::ClientToRead => {
-                time_since(self.since_sweep.get(), server) >= DISMISSED_UNREAD_TIME_MAX
-            }
-            _ => false,
+        let elapsed =
+            |since: Option<u32>| since.map_or(Duration::ZERO, |at| time_since(at, server));
+        let situation = Situation {
+            wait: self.wait.get(),
+            is_stopping: server.is_stopping.get(),
+            dismissed_time: time_since(since, server),
+            unread_time: elapsed(self.unread_since.get()),
+            cut_off_time: elapsed(server.cut_off_since.get()),
         };
         let is_revoked =
             |token| matches!(identify(token, &server.options, &server.node), Identity::Unknown);
         let is_overdue = self.is_overdue.get()
-            || is_futile
-            || time_since(since, server) > DISMISSED_TIME_MAX
-            || self.token.get().is_some_and(is_revoked)
-            || server.node.observation().is_cut_off;
+            || self.dismissal.is_urgent()
+            || situation.is_overdue()
+            || self.token.get().is_some_and(is_revoked);
         self.is_overdue.set(is_overdue);
         is_overdue
     }
@@ -144,6 +182,8 @@ impl Drop for Registration<'_> {
 
 /// Dismisses the stalled connections, or all of them if the server stops. Wakes the overdue ones.
 pub(super) fn sweep(server: &RedisServer) {
+    let cut_off_since = server.cut_off_since.get().unwrap_or(server.sweeps.get());
+    server.cut_off_since.set(server.node.observation().is_cut_off.then_some(cut_off_since));
     let unread_time_max =
         if server.unread.is_crowded() { CROWDED_UNREAD_TIME_MAX } else { UNREAD_TIME_MAX };
     for (&id, activity) in server.open.borrow().iter() {
@@ -173,4 +213,27 @@ pub(super) fn sweep(server: &RedisServer) {
 
 fn time_since(sweep: u32, server: &RedisServer) -> Duration {
     SWEEP_INTERVAL * (server.sweeps.get() - sweep)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn dismissed_connection_outlasts_its_pop_unless_the_server_stops() {
+        let dismissed_time = POP_SETTLE_TIME + SWEEP_INTERVAL;
+        let popping = Situation { wait: Wait::Node, dismissed_time, ..Situation::default() };
+        assert!(!popping.is_overdue());
+        assert!(Situation { is_stopping: true, ..popping }.is_overdue());
+        assert!(Situation { dismissed_time: 2 * dismissed_time, ..popping }.is_overdue());
+    }
+
+    #[test]
+    fn cut_off_ends_the_wait_only_if_it_lasts_and_not_at_a_stop() {
+        let after =
+            |cut_off_time| Situation { wait: Wait::Node, cut_off_time, ..Situation::default() };
+        assert!(!after(2 * SWEEP_INTERVAL).is_overdue());
+        assert!(after(CUT_OFF_TIME_MAX).is_overdue());
+        assert!(!Situation { is_stopping: true, ..after(CUT_OFF_TIME_MAX) }.is_overdue());
+    }
 }

@@ -63,9 +63,12 @@ pub(super) async fn serve(
         let commands = pin!(serve_commands(server, &mut connection, &mut transport));
         activity.unless_overdue(server, commands).await
     };
+    if ended.is_none() {
+        connection.abandon_commands(&mut transport);
+    }
     connection.free_input();
     match ended {
-        // An overdue connection abandons its commands in flight, but may have earlier replies.
+        // An overdue connection abandons its commands in flight, but may have other replies.
         None | Some(Ok(())) => {}
         Some(Err(TransportError::Socket(error))) => return Err(error),
         Some(Err(limit)) => {

@@ -84,6 +84,8 @@ struct RedisServer {
     sweeps: Cell<u32>,
     rate: Rate,
     is_stopping: Cell<bool>,
+    /// Each sweep since this one has found the node cut off.
+    cut_off_since: Cell<Option<u32>>,
 }
 
 impl RedisShared {
@@ -126,6 +128,7 @@ impl RedisShared {
                 sweeps: Cell::new(0),
                 rate: Rate::default(),
                 is_stopping: Cell::new(false),
+                cut_off_since: Cell::new(None),
                 shared: self,
             };
             let server = Rc::new(server);

@@ -46,8 +46,9 @@ pub(super) struct SocketTransport<'a> {
     is_stalled: bool,
     /// While the server stops.
     last_reads: u8,
-    /// The first commands of such a read have not run yet.
-    is_in_last_read: bool,
+    /// A stopping server allows one run of commands for the input at hand, and one for each last
+    /// read. That run has ended.
+    has_had_last_run: bool,
     has_sent_since_dismissal: bool,
     server: &'a RedisServer,
     activity: &'a Activity,
@@ -70,7 +71,7 @@ impl<'a> SocketTransport<'a> {
             backlog,
             is_stalled: false,
             last_reads: 0,
-            is_in_last_read: false,
+            has_had_last_run: false,
             has_sent_since_dismissal: false,
             server,
             activity,
@@ -92,9 +93,10 @@ impl<'a> SocketTransport<'a> {
     ) -> io::Result<usize> {
         poll_fn(|cx| {
             let is_flushed = self.poll_pushes(cx, session)?.is_ready();
-            self.is_in_last_read =
-                self.server.is_stopping.get() && self.last_reads < LAST_READS_MAX;
-            self.last_reads += u8::from(self.is_in_last_read);
+            let is_stopping = self.server.is_stopping.get();
+            let is_last_read = is_stopping && self.last_reads < LAST_READS_MAX;
+            self.last_reads += u8::from(is_last_read);
+            self.has_had_last_run = is_stopping && !is_last_read;
             let has_ended = session.has_ended() || self.replies.is_cut_short();
             let mut read = if has_ended || self.is_dismissed() {
                 Poll::Ready(Ok(0))
@@ -104,7 +106,7 @@ impl<'a> SocketTransport<'a> {
             } else {
                 input.poll_read(&mut self.socket, cx)
             };
-            if self.is_in_last_read && read.is_pending() {
+            if is_last_read && read.is_pending() {
                 read = Poll::Ready(Ok(0));
             }
             self.buffers.note_input_capacity(input.capacity());
@@ -260,6 +262,7 @@ impl<'a> SocketTransport<'a> {
         self.server.metrics.sent_bytes.add(sent as u64);
         self.buffers.note_replies(&self.replies);
         self.is_stalled = false;
+        self.activity.note_sent();
         self.has_sent_since_dismissal = self.activity.dismissal().has_begun();
         Poll::Ready(Ok(()))
     }
@@ -305,11 +308,12 @@ impl Transport for SocketTransport<'_> {
     }
 
     fn is_dismissed(&self) -> bool {
-        self.activity.dismissal().has_begun() && !self.is_in_last_read
+        let is_in_last_run = self.server.is_stopping.get() && !self.has_had_last_run;
+        self.activity.dismissal().has_begun() && !is_in_last_run
     }
 
     fn poll_proceed(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        self.is_in_last_read = false;
+        self.has_had_last_run = self.server.is_stopping.get();
         pin!(consume_budget()).poll(cx)
     }
 

@@ -58,6 +58,12 @@ impl<'a> Connection<'a> {
         !self.is_within_command() && self.held.bytes() == 0
     }
 
+    /// Call this after dropping a future that runs commands. Appends the results that were waiting
+    /// for other commands of their pipeline.
+    pub fn abandon_commands(&mut self, transport: &mut dyn Transport) {
+        self.pipeline.abandon(&mut self.session, transport.replies());
+    }
+
     /// Call this when no more input follows. Sending the last replies may take long.
     pub fn free_input(&mut self) {
         self.reader = Reader::default();
@@ -118,15 +124,11 @@ impl<'a> Connection<'a> {
             }
             transport.note_parsed(input, 0);
             self.pipeline.run(&mut self.session, transport).await?;
-            if let Some(command) = alone {
-                let is_cut_short =
-                    self.session.presence.is_cut_short() || transport.replies().is_cut_short();
-                if is_cut_short || transport.is_dismissed() {
-                    self.session.has_ended = true;
-                } else {
-                    self.session.tools.preview(input);
-                    self.run_and_count_errors(command, transport).await?;
-                }
+            if let Some(command) = alone
+                && self.may_begin_command(transport)
+            {
+                self.session.tools.preview(input);
+                self.run_and_count_errors(command, transport).await?;
             }
             self.running.release();
             if is_unauthenticated {
@@ -140,9 +142,9 @@ impl<'a> Connection<'a> {
         Ok(())
     }
 
-    /// Ends the connection if it is dismissed.
-    fn may_begin_command(&mut self, transport: &dyn Transport) -> bool {
-        self.session.has_ended |= transport.is_dismissed();
+    /// Ends the connection if it is dismissed, or if a reply is withheld.
+    fn may_begin_command(&mut self, transport: &mut dyn Transport) -> bool {
+        self.session.has_ended |= transport.is_dismissed() || transport.replies().is_cut_short();
         !self.has_ended()
     }
 

@@ -1,4 +1,4 @@
-//! The one way in which a node sends a client away (decision 100).
+//! The one way in which a node sends a client away (decision 103).
 //!
 //! A dismissed connection begins no further command, and no further try of a blocked one. Commands
 //! in flight run to their end, because they may have taken an item. The connection then sends their
@@ -16,6 +16,7 @@ pub struct Dismissal(Arc<State>);
 #[derive(Default)]
 struct State {
     has_begun: AtomicBool,
+    is_urgent: AtomicBool,
     task: AtomicWaker,
 }
 
@@ -24,6 +25,16 @@ impl Dismissal {
     pub fn begin(&self) {
         self.0.has_begun.store(true, Ordering::Release);
         self.0.task.wake();
+    }
+
+    /// The same, but the connection does not wait for its commands in flight.
+    pub fn begin_urgently(&self) {
+        self.0.is_urgent.store(true, Ordering::Release);
+        self.begin();
+    }
+
+    pub fn is_urgent(&self) -> bool {
+        self.0.is_urgent.load(Ordering::Acquire)
     }
 
     pub fn has_begun(&self) -> bool {

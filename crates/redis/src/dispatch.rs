@@ -161,10 +161,12 @@ impl Session<'_> {
     pub(crate) async fn answer(&mut self, parsed: Parsed, transport: &mut dyn Transport) {
         let is_exec = matches!(parsed, Parsed::Exec);
         let has_untracked_reads = is_exec && self.track_transaction();
+        let mut is_in_array = false;
         let commands = match parsed {
             Parsed::Exec => match self.exec(transport).await {
                 Ok(Some(commands)) => {
                     transport.replies().begin_array(commands.len());
+                    is_in_array = true;
                     commands
                 }
                 Ok(None) => vec![Parsed::Reply(Value::NullArray)],
@@ -188,7 +190,11 @@ impl Session<'_> {
                     result.unwrap_or_else(|error| error)
                 }
             };
-            transport.replies().push(reply, self.protocol);
+            if is_in_array {
+                transport.replies().push_item(reply, self.protocol);
+            } else {
+                transport.replies().push(reply, self.protocol);
+            }
         }
         if is_exec {
             self.tracking.end_command();

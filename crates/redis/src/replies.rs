@@ -43,8 +43,6 @@ impl Replies {
         }
     }
 
-    /// Each item of an array is freed as soon as it is encoded, so a reply never exists twice.
-    ///
     /// The replies of a dismissed client end before the first failure, because some workers exit on
     /// an error, but reconnect after a close. The failure is sent after all if a later reply has a
     /// result, which may be the only copy of an item.
@@ -58,21 +56,31 @@ impl Replies {
             Value::Error(_) | Value::Status(_) if !self.withheld.is_empty() => {
                 reply.write(protocol, &mut self.withheld);
             }
-            Value::Array(items) => {
-                self.begin_array(items.len());
-                for item in items {
-                    self.push(item, protocol);
-                }
-            }
             reply => {
                 if self.is_cut_short {
                     self.tail.append(&mut self.withheld);
                 }
-                if let Value::Error(text) = &reply {
+                self.push_item(reply, protocol);
+            }
+        }
+    }
+
+    /// Never withholds the value, because the array around it would be incomplete. Each item of an
+    /// array is freed as soon as it is encoded, so a reply never exists twice.
+    pub(crate) fn push_item(&mut self, value: Value, protocol: Protocol) {
+        match value {
+            Value::Array(items) => {
+                self.begin_array(items.len());
+                for item in items {
+                    self.push_item(item, protocol);
+                }
+            }
+            value => {
+                if let Value::Error(text) = &value {
                     self.error_count += 1;
                     self.stats.count_error(text);
                 }
-                reply.write(protocol, &mut self.tail);
+                value.write(protocol, &mut self.tail);
             }
         }
         if self.tail.len() >= PIECE_BYTES {
@@ -115,7 +123,7 @@ impl Replies {
         self.pieces.push_back(self.pool.charge(piece.len()).attach(piece));
     }
 
-    /// The next `length` replies are its items.
+    /// Its items follow through [`Replies::push_item`].
     pub(crate) fn begin_array(&mut self, length: usize) {
         self.tail.append(&mut self.withheld);
         Value::write_array_start(length, &mut self.tail);
@@ -194,6 +202,12 @@ mod tests {
         let job = Value::Array(vec![Value::bulk("job")]);
         let with_result = vec![failure(), Value::OK, job, Value::OK, failure()];
         assert_eq!(sent_after_dismissal(with_result), "-TRYAGAIN +OK *1 $3 job +OK ");
+    }
+
+    #[test]
+    fn dismissed_client_gets_a_whole_array_with_a_failure_in_it() {
+        let items = vec![Value::bulk("job"), Value::Error("TRYAGAIN".to_owned()), Value::OK];
+        assert_eq!(sent_after_dismissal(vec![Value::Array(items)]), "*3 $3 job -TRYAGAIN +OK ");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! What a Redis client gets when its node sends it away (decision 100).
+//! What a Redis client gets when its node sends it away (decision 103).
 
 use super::{binary, wait_for};
 use crate::redis::Redis;
@@ -12,7 +12,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// A dismissed connection may wait for 10 s. One that need not wait closes well before that.
+/// A dismissed connection may wait for 35 s. One that need not wait closes well before that.
 const QUICK_CLOSE_TIME: Duration = Duration::from_secs(7);
 
 fn start(dir: &Path, count: usize) -> (Cluster, SocketAddr) {
@@ -148,6 +148,21 @@ fn killed_client_that_does_not_read_is_closed_quickly() {
     let killed = Instant::now();
     let is_alone = || format!("{:?}", operator.run("INFO clients")).find("connected_clients:1\\");
     wait_for("the close", is_alone);
+    assert!(killed.elapsed() < QUICK_CLOSE_TIME);
+}
+
+#[test]
+fn killed_client_that_keeps_sending_but_does_not_read_is_closed_quickly() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let (_cluster, address) = start(dir.path(), 1);
+    let mut operator = Redis::at(address);
+    operator.run("SETRANGE large 1000000 x");
+    let (mut socket, kill) = connect(address);
+    socket.write_all("GET large\r\n".repeat(100).as_bytes()).expect("sent");
+    wait_until_listed(&mut operator, "events=rw");
+    operator.run(&kill);
+    let killed = Instant::now();
+    wait_for("the close", || socket.write_all(b"PING\r\n").err());
     assert!(killed.elapsed() < QUICK_CLOSE_TIME);
 }
 

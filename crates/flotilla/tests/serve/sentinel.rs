@@ -335,3 +335,18 @@ fn stopping_node_finishes_a_pipeline_that_came_in_pieces() {
     cluster.stop_one(0);
     client.skip_to(":1");
 }
+
+/// The `PING` divides the pipeline into two sections, and the stop begins during the first.
+#[test]
+fn stopping_node_finishes_a_pipeline_that_has_begun() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let mut cluster = start(dir.path(), 1);
+    let pipeline = "EVAL 'for i=1,1e7 do end' 1 k\r\nPING\r\nSET a 1";
+    let mut client = Client::send(cluster.spec(0).resp, pipeline);
+    wait_for("the script", || {
+        exchange(cluster.redis_addresses()[0], "CLIENT LIST").ok()?.find("cmd=set")
+    });
+    client.0.get_mut().write_all(b"INCR n\r\n").unwrap();
+    cluster.stop_one(0);
+    assert_eq!(client.read_until_closed(), "$-1\r\n+PONG\r\n+OK\r\n:1\r\n");
+}

@@ -204,7 +204,7 @@ impl Clients {
         for entry in lock(&self.0).values() {
             let details = lock(&entry.details);
             if details.is_reader || details.uses_all_nodes() {
-                entry.dismissal.begin();
+                entry.dismissal.begin_urgently();
             }
         }
     }

@@ -26,6 +26,7 @@ use bytes::Bytes;
 use flotilla_api::redis::Value;
 use flotilla_commands::{Invocation, Parsed, Plan, reply_bytes};
 use flotilla_protocol::keyspace::SlotMap;
+use flotilla_protocol::request::{Failure, FailureReason};
 use flotilla_types::{Feature, Operation, Permit, SMALL_BYTES_MAX, Transaction};
 use gets::Gets;
 use member::Member;
@@ -47,6 +48,8 @@ pub(crate) struct Pipeline<'a> {
     service: &'a Service,
     /// The first member has not run yet.
     members: Vec<Member>,
+    /// During a run, the replies of so many members are appended already.
+    appended: usize,
     bytes: usize,
     operations: usize,
     /// As of the first command. If it changed in between, two commands with the same key could run
@@ -61,6 +64,7 @@ impl<'a> Pipeline<'a> {
         Pipeline {
             service,
             members: Vec::new(),
+            appended: 0,
             bytes: 0,
             operations: 0,
             slots,
@@ -159,6 +163,7 @@ impl<'a> Pipeline<'a> {
                     .iter()
                     .any(|member| matches!(member.last.parsed, Parsed::Exec | Parsed::Reply(_)));
                 self.members.clear();
+                self.appended = 0;
                 self.members.shrink_to(KEPT_COMMANDS_MAX);
                 if may_have_multi {
                     session.publish_status()
@@ -168,6 +173,15 @@ impl<'a> Pipeline<'a> {
                 result
             }
         }
+    }
+
+    /// Ends a run whose future was dropped. Its open members may be in flight.
+    pub(crate) fn abandon(&mut self, session: &mut Session<'_>, replies: &mut Replies) {
+        let failure = Failure::unknown(FailureReason::Timeout, "the node closes this connection");
+        let error = session.service.failure_reply(failure);
+        give_up(&mut self.members[self.appended..], &error, session, replies);
+        self.members.clear();
+        self.appended = 0;
     }
 
     async fn run_sections(
@@ -198,8 +212,8 @@ impl<'a> Pipeline<'a> {
                     || session.presence.is_cut_short()
                     || transport.replies().is_cut_short()
                 {
-                    give_up(rest, session, transport.replies());
-                    session.has_ended |= is_dismissed;
+                    let error = BatchError::Postponed.reply(service);
+                    give_up(rest, &error, session, transport.replies());
                     return room;
                 }
                 let held_bytes = held.as_ref().map_or(0, Permit::bytes);
@@ -224,6 +238,7 @@ impl<'a> Pipeline<'a> {
                 held =
                     (held_bytes > 0).then(|| service.settings().unread.buffers.charge(held_bytes));
                 start += ready;
+                self.appended = start;
                 end_step(accepted, session, transport).await;
             }
         }
@@ -274,11 +289,18 @@ fn has_run(member: &Member) -> bool {
     !member.is_open() && member.commands().next().is_some()
 }
 
-/// Commands that have run get their replies even if the connection ends, and no others run.
-fn give_up(members: &mut [Member], session: &Session<'_>, replies: &mut Replies) {
+/// Commands that have run get their replies, and open ones before them get the error. The rest get
+/// no reply, so the connection ends: its client would take any later reply for one of theirs.
+fn give_up(
+    members: &mut [Member],
+    error: &Value,
+    session: &mut Session<'_>,
+    replies: &mut Replies,
+) {
+    session.has_ended = true;
     let count = members.iter().rposition(has_run).map_or(0, |last| last + 1);
     for member in members[..count].iter_mut().filter(|member| member.is_open()) {
-        member.set_reply(BatchError::Postponed.reply(session.service));
+        member.set_reply(error.clone());
     }
     append(&mut members[..count], session, replies);
 }

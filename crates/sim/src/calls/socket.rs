@@ -25,6 +25,7 @@ pub struct SocketState {
     is_blocked: Cell<bool>,
     is_closed: Cell<bool>,
     dismissal: Dismissal,
+    is_stopping: Cell<bool>,
     waker: Cell<Option<Waker>>,
 }
 
@@ -66,6 +67,12 @@ impl SocketState {
     /// The node sends the client away.
     pub fn dismiss(&self) {
         self.dismissal.begin();
+    }
+
+    /// The node stops, but still runs the input at hand.
+    pub fn dismiss_at_stop(&self) {
+        self.is_stopping.set(true);
+        self.dismiss();
     }
 
     /// The client disconnects.
@@ -115,7 +122,7 @@ impl Transport for Socket {
     }
 
     fn is_dismissed(&self) -> bool {
-        self.state.dismissal.has_begun()
+        self.state.dismissal.has_begun() && !self.state.is_stopping.get()
     }
 }
 

@@ -2,7 +2,7 @@
 
 use super::{GROUP, leader, seconds};
 use bytes::Bytes;
-use flotilla_api::redis::Value;
+use flotilla_api::redis::{OUTCOME_UNKNOWN, Value};
 use flotilla_gateway::Gateway;
 use flotilla_sim::calls::Calls;
 use flotilla_sim::calls::clients::{Client, eval, words};
@@ -13,8 +13,9 @@ use flotilla_sim::trace::Lines;
 use flotilla_sim::verdict::views;
 use flotilla_sim::world::{Load, World};
 use flotilla_types::{GroupId, Outcome, PlantedFault};
-use futures_util::future::join;
+use futures_util::future::{join, select};
 use std::cell::Cell;
+use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -348,5 +349,50 @@ fn dismissed_client_gets_its_pop_in_flight_and_begins_nothing_else() {
         cluster.run_for(seconds(5));
         assert_eq!(cluster.ask(0, "LLEN q"), Ok(Value::Integer(1)));
         assert_eq!(cluster.ask(0, "EXISTS n"), Ok(Value::Integer(0)));
+    }
+}
+
+/// The first `SET` times out, so the second is dropped. The last command is too long to join them.
+#[test]
+fn dismissed_client_gets_no_reply_after_a_dropped_one() {
+    let mut cluster = Cluster::start(3, 5);
+    cluster.freeze_leader(seconds(12));
+    cluster.world.hosts[cluster.others[1]].paused_until = cluster.world.now + seconds(12);
+    let replies = cluster.run(0, async move |client| {
+        let mut connection = client.open();
+        connection.divides_writes = false;
+        connection.state().dismiss_at_stop();
+        let long = format!("SADD long{}", " x".repeat(10_000));
+        connection.pipeline(["SET a 1", "PING", "SET b 1", &long].map(words).into()).await
+    });
+    assert_eq!(replies, []);
+    cluster.run_for(seconds(10));
+    assert_eq!(cluster.ask(0, "EXISTS b long"), Ok(Value::Integer(0)));
+}
+
+/// Some of the lists have a frozen leader.
+#[test]
+fn dismissed_client_that_is_overdue_gets_the_jobs_of_the_other_shards() {
+    const LISTS: usize = 16;
+    let for_each_list = |line: fn(usize) -> String| (0..LISTS).map(move |list| words(&line(list)));
+    let mut cluster = Cluster::with_shards(4, 3, 5);
+    let pushes = for_each_list(|list| format!("RPUSH q{list} job{list}")).collect();
+    cluster.run(0, async move |client| client.open().pipeline(pushes).await);
+    cluster.freeze_leader(seconds(3));
+    let replies = cluster.run(0, async move |client| {
+        let mut connection = client.open();
+        connection.divides_writes = false;
+        let socket = connection.state();
+        let pops = for_each_list(|list| format!("LPOP q{list}")).collect();
+        let limit = client.port.sleep(Duration::from_millis(100));
+        select(pin!(connection.pipeline(pops)), pin!(limit)).await;
+        socket.dismiss();
+        connection.abandon()
+    });
+    let is_unknown =
+        |reply: &Value| matches!(reply, Value::Error(text) if text.starts_with(OUTCOME_UNKNOWN));
+    assert!(replies.iter().any(is_unknown) && !replies.iter().all(is_unknown), "{replies:?}");
+    for (list, reply) in replies.iter().enumerate().filter(|(_, reply)| !is_unknown(reply)) {
+        assert_eq!(*reply, Value::bulk(format!("job{list}")));
     }
 }

@@ -110,6 +110,12 @@ impl Connection<'_> {
         replies.into_iter().map(result_of).collect()
     }
 
+    /// The last replies of a pipeline whose future was dropped.
+    pub fn abandon(&mut self) -> Vec<Value> {
+        self.served.abandon_commands(&mut self.socket);
+        self.socket.read_replies()
+    }
+
     /// The messages since the last call. `None` if the node has closed the connection.
     pub(super) fn take_pushes(&mut self) -> Option<Vec<Value>> {
         let mut cx = Context::from_waker(Waker::noop());
