@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The reply to a pop may be the only copy of a job, so its client waits longer for the outcome.
-const POP_SETTLE_TIME: Duration = Duration::from_secs(30);
+pub const POP_SETTLE_TIME: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Terms {
