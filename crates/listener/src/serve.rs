@@ -45,6 +45,11 @@ pub trait Service: 'static {
     /// Ends each connection after its current request.
     fn drain(&self, tasks: &mut Tasks);
 
+    /// Like [`Service::drain`], but the process ends in a few seconds.
+    fn stop(&self, tasks: &mut Tasks) {
+        self.drain(tasks);
+    }
+
     /// Lets connections stay again, after [`Service::drain`].
     fn resume(&self);
 }
@@ -128,7 +133,7 @@ impl ConnectionQueue {
                     Some(Command::Resume) => service.resume(),
                     Some(Command::Stop) | None => {
                         is_accepting = false;
-                        service.drain(&mut tasks);
+                        service.stop(&mut tasks);
                     }
                 },
                 Some(ended) = tasks.serving.join_next() => match ended {

@@ -27,8 +27,10 @@ const CROWDED_UNREAD_TIME_MAX: Duration = Duration::from_secs(1);
 const DISMISSED_UNREAD_TIME_MAX: Duration = Duration::from_secs(1);
 /// A dismissed connection outlasts its pop in flight, and then has some time to send the job.
 const DISMISSED_TIME_MAX: Duration = POP_SETTLE_TIME.saturating_add(Duration::from_secs(5));
-/// The same while the server stops. The removal of a node waits only a little longer.
-const STOPPING_TIME_MAX: Duration = TIMEOUT_DEFAULT;
+/// The same from the start of a stop. It ends the process half a second later.
+pub(super) const STOP_TIME_MAX: Duration = Duration::from_millis(4_500);
+/// The same before the removal of the node, which waits only a little longer.
+pub(super) const REMOVAL_TIME_MAX: Duration = TIMEOUT_DEFAULT;
 /// Commands in flight may survive a shorter cut-off. The Sentinel of a node that is cut off
 /// dismisses its clients only after a longer time, so those close at once.
 const CUT_OFF_TIME_MAX: Duration = Duration::from_secs(2);
@@ -60,13 +62,16 @@ pub(super) struct Activity {
     dismissed_since: Cell<Option<u32>>,
     /// It is dismissed, and may not wait for anything any more.
     is_overdue: Cell<bool>,
+    /// It was dismissed already when the server began to stop, so it gets no last reads.
+    is_dismissed_before_stop: Cell<bool>,
 }
 
 /// The facts that decide how long a dismissed connection may wait.
 #[derive(Clone, Copy, Default)]
 struct Situation {
     wait: Wait,
-    is_stopping: bool,
+    /// The time that is left, if the server stops.
+    stop_time_left: Option<Duration>,
     dismissed_time: Duration,
     unread_time: Duration,
     cut_off_time: Duration,
@@ -78,7 +83,7 @@ impl Situation {
             Wait::Handshake => true,
             Wait::ClientToRead if self.unread_time >= DISMISSED_UNREAD_TIME_MAX => true,
             // Shards may still serve a node that is cut off, and a stop has a short limit anyway.
-            _ if self.is_stopping => self.dismissed_time > STOPPING_TIME_MAX,
+            _ if let Some(time_left) = self.stop_time_left => time_left.is_zero(),
             _ => self.dismissed_time > DISMISSED_TIME_MAX || self.cut_off_time >= CUT_OFF_TIME_MAX,
         }
     }
@@ -112,6 +117,11 @@ impl Activity {
         &self.dismissal
     }
 
+    /// Whether the connection ends with the server, and not for a reason of its own.
+    pub(super) fn is_stopping(&self, server: &RedisServer) -> bool {
+        server.last_sweep.get().is_some() && !self.is_dismissed_before_stop.get()
+    }
+
     /// Runs a part of the connection. `None` if it would have to wait although it is overdue.
     pub(super) async fn unless_overdue<T>(
         &self,
@@ -140,7 +150,8 @@ impl Activity {
             |since: Option<u32>| since.map_or(Duration::ZERO, |at| time_since(at, server));
         let situation = Situation {
             wait: self.wait.get(),
-            is_stopping: server.is_stopping.get(),
+            stop_time_left: (server.last_sweep.get())
+                .map(|last| SWEEP_INTERVAL * last.saturating_sub(server.sweeps.get())),
             dismissed_time: time_since(since, server),
             unread_time: elapsed(self.unread_since.get()),
             cut_off_time: elapsed(server.cut_off_since.get()),
@@ -180,6 +191,19 @@ impl Drop for Registration<'_> {
     }
 }
 
+/// Dismisses all connections, and gives them at most this time.
+pub(super) fn dismiss_all(server: &RedisServer, time_max: Duration) {
+    let last_sweep = server.sweeps.get() + time_max.div_duration_f32(SWEEP_INTERVAL) as u32;
+    let earlier = server.last_sweep.get();
+    if earlier.is_none() {
+        for activity in server.open.borrow().values() {
+            activity.is_dismissed_before_stop.set(activity.dismissal.has_begun());
+        }
+    }
+    server.last_sweep.set(Some(last_sweep.min(earlier.unwrap_or(u32::MAX))));
+    sweep(server);
+}
+
 /// Dismisses the stalled connections, or all of them if the server stops. Wakes the overdue ones.
 pub(super) fn sweep(server: &RedisServer) {
     let cut_off_since = server.cut_off_since.get().unwrap_or(server.sweeps.get());
@@ -191,7 +215,7 @@ pub(super) fn sweep(server: &RedisServer) {
         let is_expired = |since| time_since(since, server) > surplus::CONNECTION_TIME_MAX;
         let must_end = match activity.wait.get() {
             _ if activity.dismissal.has_begun() => activity.check_overdue(server),
-            _ if server.is_stopping.get() => true,
+            _ if server.last_sweep.get().is_some() => true,
             _ if activity.surplus_since.is_some_and(is_expired) => true,
             Wait::RestOfCommand => waited > server.options.body_timeout,
             Wait::ClientToRead if waited > unread_time_max => {
@@ -224,7 +248,8 @@ mod tests {
         let dismissed_time = POP_SETTLE_TIME + SWEEP_INTERVAL;
         let popping = Situation { wait: Wait::Node, dismissed_time, ..Situation::default() };
         assert!(!popping.is_overdue());
-        assert!(Situation { is_stopping: true, ..popping }.is_overdue());
+        assert!(!Situation { stop_time_left: Some(SWEEP_INTERVAL), ..popping }.is_overdue());
+        assert!(Situation { stop_time_left: Some(Duration::ZERO), ..popping }.is_overdue());
         assert!(Situation { dismissed_time: 2 * dismissed_time, ..popping }.is_overdue());
     }
 
@@ -234,6 +259,7 @@ mod tests {
             |cut_off_time| Situation { wait: Wait::Node, cut_off_time, ..Situation::default() };
         assert!(!after(2 * SWEEP_INTERVAL).is_overdue());
         assert!(after(CUT_OFF_TIME_MAX).is_overdue());
-        assert!(!Situation { is_stopping: true, ..after(CUT_OFF_TIME_MAX) }.is_overdue());
+        let stop_time_left = Some(STOP_TIME_MAX);
+        assert!(!Situation { stop_time_left, ..after(CUT_OFF_TIME_MAX) }.is_overdue());
     }
 }

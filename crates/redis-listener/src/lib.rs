@@ -83,7 +83,8 @@ struct RedisServer {
     /// The number of sweeps so far: a cheap clock.
     sweeps: Cell<u32>,
     rate: Rate,
-    is_stopping: Cell<bool>,
+    /// While it stops or awaits its removal: the sweep that ends all waits of connections.
+    last_sweep: Cell<Option<u32>>,
     /// Each sweep since this one has found the node cut off.
     cut_off_since: Cell<Option<u32>>,
 }
@@ -127,7 +128,7 @@ impl RedisShared {
                 open: RefCell::default(),
                 sweeps: Cell::new(0),
                 rate: Rate::default(),
-                is_stopping: Cell::new(false),
+                last_sweep: Cell::new(None),
                 cut_off_since: Cell::new(None),
                 shared: self,
             };
@@ -212,11 +213,14 @@ impl Service for RedisServer {
     }
 
     fn drain(&self, _tasks: &mut Tasks) {
-        self.is_stopping.set(true);
-        activity::sweep(self);
+        activity::dismiss_all(self, activity::REMOVAL_TIME_MAX);
+    }
+
+    fn stop(&self, _tasks: &mut Tasks) {
+        activity::dismiss_all(self, activity::STOP_TIME_MAX);
     }
 
     fn resume(&self) {
-        self.is_stopping.set(false);
+        self.last_sweep.set(None);
     }
 }

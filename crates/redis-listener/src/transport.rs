@@ -93,7 +93,7 @@ impl<'a> SocketTransport<'a> {
     ) -> io::Result<usize> {
         poll_fn(|cx| {
             let is_flushed = self.poll_pushes(cx, session)?.is_ready();
-            let is_stopping = self.server.is_stopping.get();
+            let is_stopping = self.activity.is_stopping(self.server);
             let is_last_read = is_stopping && self.last_reads < LAST_READS_MAX;
             self.last_reads += u8::from(is_last_read);
             self.has_had_last_run = is_stopping && !is_last_read;
@@ -308,12 +308,12 @@ impl Transport for SocketTransport<'_> {
     }
 
     fn is_dismissed(&self) -> bool {
-        let is_in_last_run = self.server.is_stopping.get() && !self.has_had_last_run;
+        let is_in_last_run = self.activity.is_stopping(self.server) && !self.has_had_last_run;
         self.activity.dismissal().has_begun() && !is_in_last_run
     }
 
     fn poll_proceed(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        self.has_had_last_run = self.server.is_stopping.get();
+        self.has_had_last_run = self.activity.is_stopping(self.server);
         pin!(consume_budget()).poll(cx)
     }
 

@@ -269,3 +269,28 @@ fn removal_that_waits_for_a_client_can_be_undone_and_has_a_limit() {
     });
     assert!(cluster.reports_removal(2));
 }
+
+#[test]
+fn stopping_node_delivers_a_job_that_waits_behind_a_frozen_shard() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let mut specs = redis_specs(dir.path(), 2).expect("free ports");
+    specs[0].flags.extend(["--shards=2".into(), "--replicas=1".into()]);
+    let mut cluster = block_on(Cluster::start(&binary(), specs)).expect("a cluster");
+    block_on(cluster.operator().wait_balanced(2, WAIT_MAX)).expect("a shard on each node");
+    let [near, far] = [0, 1].map(|node| {
+        let is_there = |key: &String| block_on(cluster.leader_of(key)).expect("a leader") == node;
+        (0..100).map(|number| format!("jobs{number}")).find(is_there).expect("a key")
+    });
+    let address = cluster.redis_addresses()[0];
+    let mut operator = Redis::at(address);
+    assert_eq!(integer(operator.run(&format!("LPUSH {near} job"))), 1);
+    let (mut socket, _) = connect(address);
+    cluster.signal(1, libc::SIGSTOP);
+    socket.write_all(format!("LPOP {far}\r\nLPOP {near}\r\n").as_bytes()).expect("it is open");
+    wait_for("the pop", || (integer(operator.run(&format!("LLEN {near}"))) == 0).then_some(()));
+    cluster.stop_one(0);
+    cluster.signal(1, libc::SIGCONT);
+    let mut replies = String::new();
+    socket.read_to_string(&mut replies).expect("an orderly close");
+    assert!(replies.ends_with("$3\r\njob\r\n") && replies.lines().count() == 3, "{replies}");
+}

@@ -36,7 +36,9 @@ impl Engine {
     pub(super) fn wait_for_drop(&self) {
         let merges = &self.merges;
         let claim = lock(&merges.claim);
-        if !merges.is_drop_waiting.load(Relaxed) {
+        // A checkpoint that finds the list full would take this pause for a failure of the merges.
+        let may_pause = self.tables().checkpoints() < RUNS_SELF_MERGING;
+        if !merges.is_drop_waiting.load(Relaxed) || !may_pause {
             return;
         }
         // The thread that drops them also writes.
