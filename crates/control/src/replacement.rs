@@ -25,6 +25,8 @@ fn make_room_for_copies(control: &ControlState, observed: &Observed) -> Vec<Cont
             continue;
         }
         let old = Member { replica, node };
+        // The node's report may be older than the end of its copy.
+        let still_lags = observed.groups[&group].lagging.contains(&replica);
         // The node must have retired it, and know that it waits for a successor.
         if record.lost.contains(&old) && observed.epoch_min >= record.epoch {
             let replicas = vec![replica];
@@ -35,6 +37,7 @@ fn make_room_for_copies(control: &ControlState, observed: &Observed) -> Vec<Cont
             });
             served.insert(node);
         } else if record.desired().any(|member| *member == old)
+            && still_lags
             && !is_refilling(node, control, observed)
         {
             commands.push(ControlCommand::ReseedReplica { group, replica });
@@ -44,8 +47,8 @@ fn make_room_for_copies(control: &ControlState, observed: &Observed) -> Vec<Cont
     commands
 }
 
-/// Whether the group needs nothing of what the node has of it: all other voters are up, undamaged,
-/// sure and current, and no other member is about to change.
+/// Whether the group needs nothing of what the node has of it: the other voters have all writes,
+/// and no other member is about to change.
 fn is_dispensable(
     group: GroupId,
     node: NodeId,
@@ -54,12 +57,28 @@ fn is_dispensable(
 ) -> bool {
     let Some(record) = control.groups.get(&group) else { return false };
     let Some(report) = observed.live_report(group) else { return false };
-    let applied = &report.membership;
     let is_steady = report.record_epoch == record.epoch
         && record.recovery.is_none()
         && !report.change_pending
-        && !applied.is_joint()
+        && !report.membership.is_joint()
         && record.going().all(|member| member.node == node);
+    is_steady
+        && observed.is_up(node)
+        && record.desired_on(node).is_some()
+        && report.leader != node
+        && others_have_all_writes(group, node, control, observed)
+}
+
+/// Whether all voters on other nodes are up, undamaged, sure and current.
+fn others_have_all_writes(
+    group: GroupId,
+    node: NodeId,
+    control: &ControlState,
+    observed: &Observed,
+) -> bool {
+    let Some(record) = control.groups.get(&group) else { return false };
+    let Some(report) = observed.live_report(group) else { return false };
+    let applied = &report.membership;
     let has_all_writes = |member: Member| {
         observed.is_intact(group, &member)
             && !observed.failing.contains(&member.node)
@@ -71,12 +90,7 @@ fn is_dispensable(
     let voters = applied.voters.iter().map(|(&replica, &node)| Member { replica, node });
     let mut others = voters.chain(record.voters.iter().copied()).filter(|one| one.node != node);
     let is_undecided = report.scrub.last.is_some_and(|last| last.result == ScrubResult::Undecided);
-    is_steady
-        && !is_undecided
-        && observed.is_up(node)
-        && record.desired_on(node).is_some()
-        && report.leader != node
-        && others.all(has_all_writes)
+    !is_undecided && others.all(has_all_writes)
 }
 
 /// Whether the successor of a replica on the node is getting its data, or is about to. The next
@@ -87,7 +101,9 @@ fn is_refilling(node: NodeId, control: &ControlState, observed: &Observed) -> bo
         let Some((successor, _)) = desired else { return false };
         let is_predecessor = |(replica, on)| on == node && replica != successor.replica;
         let waiting = observed.waiting_copies.get(&(group, node));
-        let can_begin = waiting.is_none_or(|copy| copy.obstacle().is_some());
+        let can_begin = waiting.is_none_or(|copy| {
+            copy.obstacle().is_some() && others_have_all_writes(group, node, control, observed)
+        });
         can_begin
             && observed.is_up(report.leader)
             && report.membership.members().into_iter().any(is_predecessor)
@@ -277,6 +293,23 @@ mod tests {
         }
         // A successor that does not fit after all may need the space of the other shard.
         test.copy().old_rows = None;
+        let next = ControlCommand::ReseedReplica { group: OTHER_SHARD, replica: ReplicaId(1) };
+        assert_eq!(test.plan(), [next]);
+    }
+
+    #[test]
+    fn replica_that_has_caught_up_since_its_node_reported_stays() {
+        let mut test = Outdated::new();
+        test.observed.waiting_copies.remove(&(OTHER_SHARD, NodeId(1)));
+        test.report().lagging.clear();
+        assert_eq!(test.plan(), []);
+    }
+
+    #[test]
+    fn successor_that_waits_for_another_voter_does_not_block_other_shards() {
+        let mut test = Outdated::new();
+        test.take_step();
+        test.report().lagging.push(ReplicaId(5));
         let next = ControlCommand::ReseedReplica { group: OTHER_SHARD, replica: ReplicaId(1) };
         assert_eq!(test.plan(), [next]);
     }
