@@ -135,6 +135,25 @@ fn removal_of_a_large_replica_gets_the_reserve_of_a_full_disk() {
     }
 }
 
+/// Raft has accepted the snapshot by then, so a refusal would end the node.
+#[test]
+fn switch_to_a_snapshot_gets_the_reserve_of_a_full_disk() {
+    for (free, keeps_reserve) in [(0, false), (8 << 20, true)] {
+        let view = applier(SimulatedStore::new()).store().view().expect("a view");
+        let mut reader = SnapshotReader::open(view, REPLICA).expect("valid").expect("a replica");
+        let disk = store(8 << 20);
+        let mut target = applier(RecentStore::new(disk.clone()));
+        target.begin_install(REPLICA, 2).expect("there is space");
+        while let Some(chunk) = reader.next_chunk(1 << 20).expect("valid") {
+            target.install_rows(REPLICA, 2, chunk).expect("there is space");
+        }
+        disk.free.store(free, SeqCst);
+        disk.reserve.store(1 << 20, SeqCst);
+        target.finish_install(REPLICA, 2, reader.state().clone()).expect("there is a reserve");
+        assert_eq!(disk.reserve.load(SeqCst) > 0, keeps_reserve, "with {free} free bytes");
+    }
+}
+
 /// The rows of a running checkpoint will need space too.
 #[test]
 fn snapshot_is_refused_beside_a_checkpoint_that_fills_the_disk() {

@@ -252,6 +252,13 @@ impl<S: StateStore> Applier<S> {
             }));
         }
         let generation_highest = loaded.state.generation_highest;
+        // Raft has accepted the snapshot, so a lack of space would now end the node.
+        let space = self.store.copy_space();
+        let is_near_floor =
+            load.is_some() && space.usable < space.floor + CHECKPOINT_MARGIN_BYTES as u64;
+        if is_near_floor || !self.store.has_room(CHECKPOINT_MARGIN_BYTES) {
+            self.store.release_reserve();
+        }
         if let Some(load) = load {
             self.check_loaded(replica, self.store.finish_load(load))?;
         }
