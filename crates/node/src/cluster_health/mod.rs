@@ -28,7 +28,7 @@ use problems::{
     advice_without_leader, broken_links, damage_problems, link_problem, node_problems,
     size_problem, summary, unknown_problem, unsure_problems,
 };
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tolerance::tolerated_losses;
 
@@ -53,6 +53,8 @@ struct ShardHealth {
     short_of_nodes: usize,
     /// Of these, the shards whose copy does not fit on a disk.
     short_of_space: usize,
+    /// The nodes with a full disk on which a voter of these shards lags.
+    full_and_behind: BTreeSet<NodeId>,
     incomplete: usize,
     /// Shards whose leaders have not reported.
     unknown: Vec<GroupId>,
@@ -195,6 +197,12 @@ impl ShardHealth {
             let (_, desired) = left;
             self.short_of_nodes += usize::from(running < desired);
             self.short_of_space += usize::from(!state.waiting_copies.is_empty());
+            for (replica, node) in &membership.voters {
+                let is_full = evidence.nodes.get(node).is_some_and(NodeEvidence::has_full_disk);
+                if is_full && state.lagging.contains(replica) {
+                    self.full_and_behind.insert(*node);
+                }
+            }
         }
     }
 

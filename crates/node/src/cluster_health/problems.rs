@@ -72,6 +72,12 @@ impl ShardHealth {
         let all_run = self.short_of_nodes == 0;
         let next = if all_run && self.short_of_space > 0 {
             "the missing replicas catch up once their copies fit on the disk"
+        } else if all_run && !self.full_and_behind.is_empty() {
+            let full = Vec::from_iter(self.full_and_behind.iter().map(|node| evidence.name(*node)));
+            &format!(
+                "free disk space on {}, so that the missing replicas catch up",
+                full.join(", ")
+            )
         } else if all_run || usable.count() >= evidence.replicas_desired {
             "the missing replicas catch up, or are replaced automatically"
         } else if evidence.nodes.values().any(|node| !node.is_available()) {

@@ -102,7 +102,6 @@ const THREE: &[&[u64]] = &[&[1, 2, 3], &[1, 2, 3]];
 fn copy_that_does_not_fit_names_its_missing_bytes_instead_of_another_node() {
     use flotilla_protocol::copies::{OldRows, WaitingCopy};
     let mut evidence = cluster(3, THREE);
-    node(&mut evidence, 3).degraded = Some(DegradedReason::DiskFull);
     group(&mut evidence, 1).lagging.insert(ReplicaId(3));
     group(&mut evidence, 1).lagging_for = Duration::from_secs(60);
     expect(
@@ -111,6 +110,9 @@ fn copy_that_does_not_fit_names_its_missing_bytes_instead_of_another_node() {
         0,
         &["2 of 3 replicas: the missing replicas catch up"],
     );
+    // Below format level 6, no copy is reported.
+    node(&mut evidence, 3).degraded = Some(DegradedReason::DiskFull);
+    expect(&evidence, HealthLevel::Degraded, 0, &["2 of 3 replicas: free disk space on n3"]);
     for (old_mib, advice) in [(119, "free that much space"), (120, "it deletes its old rows")] {
         let old_rows = Some(OldRows { replica: ReplicaId(3), bytes: old_mib << 20 });
         let copy = WaitingCopy { group: GroupId(1), missing_bytes: 120 << 20, old_rows };
