@@ -66,11 +66,14 @@ impl Shards {
         let rivals = self.replicas.values().filter(is_rival);
         let rivals: Vec<_> = rivals.map(|other| (other.key().group, may_stay(other))).collect();
         let rival_bytes = rivals.iter().map(|(other, _)| self.copies.expected_bytes(*other));
+        let rival_bytes = rival_bytes.reduce(u64::saturating_add);
+        let spent_bytes = rivals.iter().map(|(other, _)| self.copies.spent_bytes(*other, space));
         let offer = Offer {
             size,
             space,
             old_rows,
-            rival_bytes: rival_bytes.reduce(u64::saturating_add),
+            rival_bytes,
+            taken_bytes: spent_bytes.max().unwrap_or(0).min(rival_bytes.unwrap_or(0)),
             may_end_puts: self.may_end_puts(replica, cx),
             applied: replica.applied().index(),
         };

@@ -2,7 +2,8 @@
 //!
 //! Only a copy shows how well its rows compress. So a copy begins if the lower bound of its size
 //! fits, and each failure raises the space that the next one needs. In case these figures are too
-//! high, a refused copy is still tried after a pause, which doubles each time.
+//! high, a refused copy is still tried after a pause, which doubles each time. Such a trial waits
+//! until no other copy is in progress.
 
 use flotilla_protocol::copies::{CopySize, OldRows, WaitingCopy};
 use flotilla_storage::store::CopySpace;
@@ -20,9 +21,11 @@ const REPORT_TIME: Duration = Duration::from_secs(600);
 const TRIAL_PAUSE: Duration = Duration::from_secs(1_800);
 /// The same after a failure, which another user of the disk may have caused.
 const FAILURE_PAUSE: Duration = Duration::from_secs(120);
-/// After a failure, a copy needs at least this part more than its likely size.
+/// After a failure although its likely size fit, a copy needs at least this part more.
 const EXCESS_PART: u64 = 8;
 const EXCESS_BYTES_MIN: u64 = 64 << 10;
+/// A node that has refused puts accepts them again only with this part more than it keeps for them.
+const RESUMING_PART: u64 = 8;
 
 /// The first chunk of a snapshot, and the situation that it meets.
 #[derive(Clone, Copy, Debug)]
@@ -32,6 +35,8 @@ pub(super) struct Offer {
     pub(super) old_rows: Option<OldRows>,
     /// The size of the other copies in progress, if there are any.
     pub(super) rival_bytes: Option<u64>,
+    /// The part of it that is already missing from `space`.
+    pub(super) taken_bytes: u64,
     /// Whether the copy may take the space without which the node refuses puts.
     pub(super) may_end_puts: bool,
     /// Of the receiving replica.
@@ -43,7 +48,7 @@ pub(super) enum Verdict {
     Begin {
         takes_reserve: bool,
     },
-    /// It does not fit beside the copies in progress.
+    /// It may fit alone, but not beside the copies in progress.
     WaitForRivals,
     WaitForSpace {
         missing_bytes: u64,
@@ -63,6 +68,7 @@ struct Attempts {
     last: Offer,
     offered_at: Instant,
     stage: Stage,
+    has_failed: bool,
     /// By how much the copy exceeds its likely size, as failures suggest.
     excess_bytes: u64,
     pause: Duration,
@@ -84,6 +90,15 @@ impl Offer {
             self.space.missing_beside_puts(bytes)
         }
     }
+
+    fn missing_alone(&self, bytes: u64) -> u64 {
+        self.missing_bytes(bytes).saturating_sub(self.taken_bytes)
+    }
+
+    /// A move fails when the node begins to refuse puts. That must end when its rows are deleted.
+    fn may_fail(&self) -> bool {
+        self.may_end_puts || self.missing_alone(self.space.kept_for_puts / RESUMING_PART) == 0
+    }
 }
 
 impl Attempts {
@@ -92,13 +107,12 @@ impl Attempts {
     }
 
     fn missing_bytes(&self) -> u64 {
-        self.last.missing_bytes(self.expected_bytes())
+        self.last.missing_alone(self.expected_bytes())
     }
 
     fn may_fit(&self) -> bool {
-        let has_failed = self.excess_bytes > 0;
-        let bytes = if has_failed { self.expected_bytes() } else { self.last.size.least_bytes };
-        self.last.missing_bytes(bytes) == 0
+        let least_fits = self.last.missing_alone(self.last.size.least_bytes) == 0;
+        self.missing_bytes() == 0 || (least_fits && !self.has_failed && self.last.may_fail())
     }
 
     fn judge(&mut self, offer: Offer, now: Instant) -> Verdict {
@@ -108,17 +122,15 @@ impl Attempts {
         }
         self.last = offer;
         self.offered_at = now;
-        let expected_bytes = self.expected_bytes();
-        if let Some(rival_bytes) = offer.rival_bytes
-            && offer.missing_bytes(expected_bytes.saturating_add(rival_bytes)) > 0
-        {
+        let bytes = self.expected_bytes().saturating_add(offer.rival_bytes.unwrap_or(0));
+        let has_rivals = offer.rival_bytes.is_some();
+        let may_fit = self.may_fit();
+        if may_fit && has_rivals && offer.missing_bytes(bytes) > 0 {
             self.stage = Stage::Idle;
             return Verdict::WaitForRivals;
         }
-        let may_fit = self.may_fit();
-        if may_fit || now >= self.trial_at {
+        if may_fit || (now >= self.trial_at && !has_rivals && offer.may_fail()) {
             self.stage = Stage::Begun { is_trial: !may_fit };
-            let bytes = expected_bytes.saturating_add(offer.rival_bytes.unwrap_or(0));
             let may_take_reserve = may_fit && offer.may_end_puts && offer.space.reserve > 0;
             let takes_reserve = may_take_reserve && offer.space.needs_reserve(bytes);
             return Verdict::Begin { takes_reserve };
@@ -140,6 +152,7 @@ impl Copies {
             last: offer,
             offered_at: now,
             stage: Stage::Idle,
+            has_failed: false,
             excess_bytes: 0,
             pause: TRIAL_PAUSE,
             trial_at: now + TRIAL_PAUSE,
@@ -154,8 +167,12 @@ impl Copies {
         if is_trial {
             attempts.pause *= 2;
         } else {
-            let step = (attempts.last.size.likely_bytes / EXCESS_PART).max(EXCESS_BYTES_MIN);
-            attempts.excess_bytes = attempts.excess_bytes.saturating_mul(2).max(step);
+            // Otherwise the failure only confirms the expected size.
+            if attempts.missing_bytes() == 0 {
+                let step = (attempts.last.size.likely_bytes / EXCESS_PART).max(EXCESS_BYTES_MIN);
+                attempts.excess_bytes = attempts.excess_bytes.saturating_mul(2).max(step);
+            }
+            attempts.has_failed = true;
             attempts.pause = FAILURE_PAUSE;
         }
         attempts.trial_at = now + attempts.pause;
@@ -165,6 +182,13 @@ impl Copies {
     /// The space that a copy in progress counts on.
     pub(super) fn expected_bytes(&self, group: GroupId) -> u64 {
         self.groups.get(&group).map_or(0, Attempts::expected_bytes)
+    }
+
+    /// The space that has gone since a copy in progress began.
+    pub(super) fn spent_bytes(&self, group: GroupId, space: CopySpace) -> u64 {
+        let all = |space: CopySpace| space.usable + space.reserve;
+        let before = self.groups.get(&group).map_or(0, |attempts| all(attempts.last.space));
+        before.saturating_sub(all(space))
     }
 
     /// `keeps` also gets the applied index that the replica had at the last offer.
@@ -179,8 +203,9 @@ impl Copies {
                 && now <= attempts.offered_at + REPORT_TIME
         };
         self.groups.iter().filter(is_reported).map(|(&group, attempts)| {
-            let Offer { old_rows, space, .. } = attempts.last;
-            (WaitingCopy { group, missing_bytes: attempts.missing_bytes(), old_rows }, space.free)
+            let Offer { old_rows, space, taken_bytes, .. } = attempts.last;
+            let copy = WaitingCopy { group, missing_bytes: attempts.missing_bytes(), old_rows };
+            (copy, space.free + taken_bytes)
         })
     }
 }
@@ -209,6 +234,7 @@ mod tests {
             },
             old_rows: None,
             rival_bytes: None,
+            taken_bytes: 0,
             may_end_puts: true,
             applied: LogIndex(0),
         }
@@ -252,6 +278,53 @@ mod tests {
         let beside = |rival| Offer { rival_bytes: Some(rival * MIB), ..offer(0, 200, 400) };
         assert_eq!(first_verdict(beside(190)), BEGIN);
         assert_eq!(first_verdict(beside(191)), Verdict::WaitForRivals);
+    }
+
+    #[test]
+    fn copy_that_does_not_fit_alone_ends_no_rival_and_is_reported() {
+        let mut copies = Copies::default();
+        let beside = Offer { rival_bytes: Some(100 * MIB), ..offer(300, 300, 200) };
+        for second in 0..2 * TRIAL_PAUSE.as_secs() {
+            let verdict = Verdict::WaitForSpace { missing_bytes: 110 * MIB, is_news: second == 10 };
+            assert_eq!(copies.judge(SHARD, beside, at(second).instant), verdict);
+        }
+        let alone = offer(300, 300, 200);
+        assert_eq!(copies.judge(SHARD, alone, at(3_600).instant), BEGIN, "the trial is still due");
+    }
+
+    #[test]
+    fn space_that_a_rival_has_taken_is_no_shortage() {
+        let mut copies = Copies::default();
+        assert_eq!(copies.judge(SHARD, offer(300, 300, 400), at(0).instant), BEGIN);
+        let beside = |size| {
+            let offer = offer(size, size, 150);
+            let taken_bytes = copies.spent_bytes(SHARD, offer.space);
+            Offer { rival_bytes: Some(300 * MIB), taken_bytes, ..offer }
+        };
+        assert_eq!(first_verdict(beside(390)), Verdict::WaitForRivals);
+        assert_eq!(first_verdict(beside(391)), short(1));
+    }
+
+    #[test]
+    fn failure_that_the_likely_size_predicted_does_not_raise_the_missing_bytes() {
+        let replica = flotilla_types::ReplicaId(3);
+        let old_rows = Some(OldRows { replica, bytes: 1_024 * MIB });
+        let offer = Offer { old_rows, ..offer(0, 1_024, 100) };
+        let mut copies = Copies::default();
+        assert_eq!(copies.judge(SHARD, offer, at(0).instant), BEGIN);
+        copies.note_failure(SHARD, at(0).instant);
+        assert_eq!(copies.judge(SHARD, offer, at(1).instant), short(934));
+        copies.judge(SHARD, offer, at(11).instant);
+        let (copy, _) = copies.waiting(at(11).instant).next().expect("it is reported");
+        assert_eq!(copy.obstacle(), Some(replica));
+    }
+
+    #[test]
+    fn move_risks_no_failure_after_which_puts_would_stay_refused() {
+        let moved = |likely, free| Offer { may_end_puts: false, ..offer(0, likely, free) };
+        assert_eq!(failing_starts(moved(300, 112)), [0; 0]);
+        assert_eq!(failing_starts(moved(300, 113))[..2], [0, 120]);
+        assert_eq!(first_verdict(moved(12, 112)), BEGIN);
     }
 
     #[test]
