@@ -41,6 +41,7 @@ pub fn report_seed() -> Bytes {
         probes: Some(Default::default()),
         usage: Default::default(),
         waiting_copies: vec![WaitingCopy { group: GroupId(1), missing_bytes: 7, old_rows: None }],
+        has_damaged_table: true,
         hot_keys: Default::default(),
     }
     .encode()

@@ -29,8 +29,8 @@ const FORMAT_WITH_PROBES: u8 = 13;
 const FORMAT_WITH_USAGE: u8 = 14;
 /// The same, followed by [`Probes::loop_delay`]. Needs `Feature::LoopDelays`.
 const FORMAT_WITH_LOOP_DELAY: u8 = 15;
-/// Precedes [`Report::waiting_copies`], which a report of another format follows. Needs
-/// `Feature::SizedCopies`.
+/// Precedes [`Report::waiting_copies`] and [`Report::has_damaged_table`], which a report of another
+/// format follows. Needs `Feature::SizedCopies`.
 const FORMAT_WITH_COPIES: u8 = 16;
 
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
@@ -63,6 +63,9 @@ pub struct Report {
     pub usage: UsageReport,
     #[borsh(skip)]
     pub waiting_copies: Vec<WaitingCopy>,
+    /// A node announces only one reason for being degraded, and others can hide this one.
+    #[borsh(skip)]
+    pub has_damaged_table: bool,
 }
 
 /// A key with much of the load of its slot.
@@ -312,18 +315,22 @@ pub struct ScrubReport {
 impl Report {
     pub fn encode(&self) -> Bytes {
         let rest = self.encode_without_copies();
-        if self.waiting_copies.is_empty() {
+        if self.waiting_copies.is_empty() && !self.has_damaged_table {
             return rest;
         }
-        encode_with_format(FORMAT_WITH_COPIES, &(&self.waiting_copies, rest))
+        encode_with_format(
+            FORMAT_WITH_COPIES,
+            &(&self.waiting_copies, self.has_damaged_table, rest),
+        )
     }
 
     pub fn decode(bytes: Bytes) -> Result<Report, DecodeError> {
         if bytes.first() != Some(&FORMAT_WITH_COPIES) {
             return Report::decode_without_copies(bytes);
         }
-        let (waiting_copies, rest) = decode_with_format(FORMAT_WITH_COPIES, "report", bytes)?;
-        Ok(Report { waiting_copies, ..Report::decode_without_copies(rest)? })
+        let (waiting_copies, has_damaged_table, rest) =
+            decode_with_format(FORMAT_WITH_COPIES, "report", bytes)?;
+        Ok(Report { waiting_copies, has_damaged_table, ..Report::decode_without_copies(rest)? })
     }
 
     fn encode_without_copies(&self) -> Bytes {
@@ -448,6 +455,7 @@ mod tests {
         Report {
             usage: UsageReport::default(),
             waiting_copies: Vec::new(),
+            has_damaged_table: false,
             probes: None,
             at: Instant::ZERO,
             epoch: 1,
@@ -511,12 +519,19 @@ mod tests {
         let copy = WaitingCopy { group: GroupId(3), missing_bytes: 4, old_rows };
         let report = Report { waiting_copies: vec![copy], ..report_with(7) };
         let start = b"\x10\x01\0\0\0\x03\0\0\0\x04\0\0\0\0\0\0\0\
-                      \x01\x05\0\0\0\0\0\0\0\x06\0\0\0\0\0\0\0";
+                      \x01\x05\0\0\0\0\0\0\0\x06\0\0\0\0\0\0\0\0";
         let rest = report_with(7).encode();
         let length = (rest.len() as u32).to_le_bytes();
         let expected = Bytes::from([&start[..], &length, &rest].concat());
         assert_eq!(report.encode(), expected);
         assert_eq!(Report::decode(expected), Ok(report));
+    }
+
+    #[test]
+    fn damaged_table_is_reported_also_without_waiting_copies() {
+        let report = Report { has_damaged_table: true, ..report_with(7) };
+        assert!(report.encode().starts_with(b"\x10\0\0\0\0\x01"));
+        assert_eq!(Report::decode(report.encode()), Ok(report));
     }
 
     #[test]

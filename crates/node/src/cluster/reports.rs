@@ -108,6 +108,9 @@ impl Reports {
                 if let Some(bytes) = report.figures.disk_free_bytes {
                     observed.free_bytes.insert(*node, bytes);
                 }
+                if report.has_damaged_table {
+                    observed.failing.insert(*node);
+                }
                 for copy in &report.waiting_copies {
                     observed.waiting_copies.insert((copy.group, *node), *copy);
                 }

@@ -87,6 +87,7 @@ impl TestCluster {
         let report = Report {
             usage: Default::default(),
             waiting_copies: Vec::new(),
+            has_damaged_table: false,
             probes: None,
             unsure: Vec::new(),
             hot_keys: Default::default(),
@@ -239,6 +240,17 @@ fn node_that_had_no_time_to_report_is_not_removed_by_force() {
 
 /// Each removal is safe without the other. The first is not committed in time, so its client does
 /// not know the result.
+#[test]
+fn node_that_reports_a_damaged_table_is_failing_whatever_it_announces() {
+    let mut test = TestCluster::new();
+    test.hear(2, IdMap::new());
+    let reports = &mut test.cluster.reports;
+    let (now, intact) = reports.last(NodeId(2)).expect("it has reported");
+    let damaged = Report { has_damaged_table: true, ..intact.clone() };
+    reports.add(NodeId(3), damaged, now);
+    assert_eq!(Vec::from_iter(reports.observed(&test.cx).failing), [NodeId(3)]);
+}
+
 #[test]
 fn removals_are_decided_one_at_a_time() {
     let mut test = TestCluster::new();

@@ -65,6 +65,7 @@ impl Shards {
             figures: Figures::default(),
             usage: self.report_usage(cx),
             waiting_copies: self.waiting_copies(cx),
+            has_damaged_table: self.has_damaged_table() && cx.control.allows(Feature::SizedCopies),
             probes: cx.peers.probes().filter(|_| cx.control.allows(Feature::Verdicts)),
             unsure: self.unsure.report(&self.replicas, &self.repairs, cx),
         }

@@ -186,7 +186,7 @@ fn outdated_replica_stays_while_another_voter_is_in_doubt() {
         world.kill(OTHER, false);
         world.start(OTHER);
     };
-    let cases: [(&str, usize, &[HostNumber], Step, Step); 5] = [
+    let cases: [(&str, usize, &[HostNumber], Step, Step); 6] = [
         ("down", 5, &[AWAY], |world| world.kill(OTHER, false), |world| world.start(OTHER)),
         ("behind", 5, &[AWAY, OTHER], |_| {}, |world| set_capacity(world, OTHER, 3 * DATA_BYTES)),
         (
@@ -215,6 +215,16 @@ fn outdated_replica_stays_while_another_voter_is_in_doubt() {
             3,
             &[AWAY],
             |world| world.deliver(OTHER, Event::Store(StoreEvent::TableDamaged)),
+            restart,
+        ),
+        (
+            "damaged table on a full disk",
+            3,
+            &[AWAY],
+            |world| {
+                world.deliver(OTHER, Event::Store(StoreEvent::TableDamaged));
+                world.deliver(OTHER, Event::DiskRoom { is_low: true });
+            },
             restart,
         ),
     ];
