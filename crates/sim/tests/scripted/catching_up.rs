@@ -90,7 +90,7 @@ fn unreadable_log_is_replaced_by_a_snapshot() {
 
 #[test]
 fn slow_snapshot_is_followed_by_the_log_or_slows_the_writes() {
-    for (kept_log_bytes_max, snapshots) in [(3 << 19, 1..2), (420 << 10, 2..5)] {
+    for (kept_log_bytes_max, snapshots) in [(3 << 19, 1..2), (360 << 10, 2..5)] {
         let (mut world, away, _) = miss_writes(kept_log_bytes_max);
         let limit = Some(400 << 10);
         world.request_as_operator(AdminAction::SetRebalancing {
