@@ -41,6 +41,8 @@ const EXCEPTIONS: &[&str] = &[
     "crates/storage/src/store/engine/merge/mod.rs",
     "crates/storage/src/store/engine/merge/pacing.rs",
     "crates/storage/src/store/engine/mod.rs",
+    "crates/storage/src/store/engine/reserve.rs",
+    "crates/storage/src/store/engine/tests/backlog.rs",
     "crates/storage/src/store/engine/tests/faults.rs",
     "crates/storage/src/store/engine/tests/mod.rs",
     "crates/storage/src/store/engine/tests/size.rs",
