@@ -124,11 +124,16 @@ impl<'a> Connection<'a> {
             }
             transport.note_parsed(input, 0);
             self.pipeline.run(&mut self.session, transport).await?;
-            if let Some(command) = alone
-                && self.may_begin_command(transport)
-            {
-                self.session.tools.preview(input);
-                self.run_and_count_errors(command, transport).await?;
+            if let Some(command) = alone {
+                // A command that ends the connection itself still gets its error.
+                let is_cut_short =
+                    self.session.presence.is_cut_short() || transport.replies().is_cut_short();
+                if is_cut_short || transport.is_dismissed() {
+                    self.session.has_ended = true;
+                } else {
+                    self.session.tools.preview(input);
+                    self.run_and_count_errors(command, transport).await?;
+                }
             }
             self.running.release();
             if is_unauthenticated {

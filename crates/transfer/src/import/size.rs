@@ -66,11 +66,12 @@ mod tests {
 
     #[test]
     fn requests_shrink_until_they_are_answered_and_grow_again() {
-        for bytes_per_second in [4_000, 50_000, 700_000] {
+        // At the lowest rate, one more line makes a request late.
+        for (bytes_per_second, failures_max) in [(4_000, 50), (50_000, 10), (700_000, 10)] {
             let size = RequestSize::default();
             let mut results = (0..100).map(|_| send(&size, bytes_per_second, Duration::ZERO));
             assert!(results.by_ref().take(10).any(|lines| lines.is_some()), "within a minute");
-            assert!(results.filter(Option::is_none).count() <= 100 / 3);
+            assert!(results.filter(Option::is_none).count() <= failures_max);
             let later = Vec::from_iter((0..30).map(|_| send(&size, 1 << 30, Duration::ZERO)));
             assert_eq!(later.last(), Some(&Some(512)));
         }

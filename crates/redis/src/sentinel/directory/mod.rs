@@ -351,6 +351,12 @@ impl Directory {
         if self.phase != Phase::Current {
             return;
         }
+        // A choice can end before any observation has seen it, and has sent clients here too.
+        for (bucket, choice) in &self.own.choices {
+            if choice.node == self.own.node {
+                self.chosen_at.entry(*bucket).or_insert(self.observed);
+            }
+        }
         let serving: IdSet<NodeId> = self.serving().map(|sentinel| sentinel.node).collect();
         let known = self.live_peers().chain([&self.own]).flat_map(|sentinel| &sentinel.choices);
         let mut choices = IdMap::new();

@@ -211,6 +211,17 @@ fn node_disconnects_clients_only_if_one_has_used_a_sentinel() {
 }
 
 #[test]
+fn node_dismisses_clients_that_it_got_just_before_its_verdict() {
+    let mut network = Network::new(3);
+    let directory = &mut network.directories[0];
+    (0..BUCKETS).for_each(|bucket| directory.assign(Bucket(bucket)));
+    let own = directory.own().choices.values().filter(|choice| choice.node == NodeId(0)).count();
+    network.avoided = vec![NodeId(0)];
+    network.run(30);
+    assert!(own > 0 && network.directories[0].take_dismissed(network.now).len() == own);
+}
+
+#[test]
 fn node_with_a_verdict_dismisses_its_clients_once_and_is_only_the_last_choice() {
     let mut network = Network::new(3);
     let own = network.ask(0).iter().filter(|node| **node == 0).count();
