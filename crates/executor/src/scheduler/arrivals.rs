@@ -128,6 +128,18 @@ impl Scheduler {
         self.host.answer(call.id, reply.map(|reply| reply.encode()));
     }
 
+    /// For a request of the call that has failed. If it got only the last moments of the call's
+    /// time, it proves no lack of a quorum.
+    pub(super) fn answer_failure(&mut self, call: Box<PendingCall>, failure: Failure) {
+        let has_run_out_of_time = failure.reason == FailureReason::NoQuorum
+            && failure.outcome == flotilla_types::Outcome::NotApplied
+            && call.is_late(self.host.now());
+        if has_run_out_of_time && call.keys().iter().all(self.leader_test()) {
+            return self.answer_late(call);
+        }
+        self.answer(call, Err(failure));
+    }
+
     pub(super) fn answer_late(&mut self, call: Box<PendingCall>) {
         // A slow call reserves its keys only after its first conflict.
         let expected_conflicts = if call.is_slow() { 1 } else { 0 };

@@ -309,7 +309,7 @@ impl Scheduler {
                     call.has_met_quota |= is_at_quota;
                 }
                 _ => {
-                    self.answer(call, Err(failure.clone()));
+                    self.answer_failure(call, failure.clone());
                     continue;
                 }
             }

@@ -92,7 +92,7 @@ impl Scheduler {
                 call.set_slow();
                 self.run_again(call);
             }
-            Err(failure) => self.answer(call, Err(failure)),
+            Err(failure) => self.answer_failure(call, failure),
         }
     }
 

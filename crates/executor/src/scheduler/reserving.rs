@@ -153,7 +153,7 @@ impl Scheduler {
                 return if held.is_shared {
                     self.run_again(call)
                 } else {
-                    self.answer(call, Err(failure))
+                    self.answer_failure(call, failure)
                 };
             }
             // A leader or a slot has changed. The commit becomes an ordinary try.

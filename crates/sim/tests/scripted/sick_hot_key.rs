@@ -127,7 +127,8 @@ fn calls_outlast_a_home_in_which_they_have_no_key() {
         }
         if !freezes {
             // This script has its ticket in the lost shard, although it uses no key there.
-            run_for(&mut world, Duration::from_millis(10));
+            // By then, each node has noticed the end of the process.
+            run_for(&mut world, Duration::from_millis(50));
             let script = format!("EVAL return(redis.call('RPUSH',KEYS[2],1)) 2 {lost} {a}");
             world.add_client(host, async move |client| drop(client.open().ask(&script).await));
         }

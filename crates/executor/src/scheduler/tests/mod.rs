@@ -183,6 +183,20 @@ fn call_on_shard_without_leader_waits_alone() {
 }
 
 #[test]
+fn read_at_the_end_of_a_call_blames_only_a_shard_without_a_leader() {
+    for (has_leader, reason) in [(true, FailureReason::Locked), (false, FailureReason::NoQuorum)] {
+        let mut rig = Rig::new();
+        rig.state().leaderless = Some(key("b"));
+        let id = rig.submit("INCR b; INCR a");
+        rig.settle();
+        rig.advance(9400);
+        rig.state().leaderless.take_if(|_| has_leader);
+        rig.fail_open_requests(&Failure::not_applied(FailureReason::NoQuorum, "not confirmed"));
+        assert_eq!(rig.failure(id).reason, reason);
+    }
+}
+
+#[test]
 fn late_call_is_not_applied() {
     let mut rig = Rig::new();
     rig.submit("INCR a");

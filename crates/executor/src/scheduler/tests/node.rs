@@ -221,6 +221,13 @@ impl Rig {
         state.requests.len() < count
     }
 
+    pub(super) fn fail_open_requests(&mut self, failure: &Failure) {
+        let mut state = self.state();
+        for id in std::mem::take(&mut state.requests).into_keys() {
+            state.replies.insert(id, Reply::Failed(failure.clone()));
+        }
+    }
+
     pub(super) fn settle(&mut self) {
         assert!((0..1000).any(|_| !self.step()), "the executor keeps sending requests");
     }

@@ -214,7 +214,7 @@ fn node_disconnects_clients_only_if_one_has_used_a_sentinel() {
 fn node_dismisses_clients_that_it_got_just_before_its_verdict() {
     let mut network = Network::new(3);
     let directory = &mut network.directories[0];
-    (0..BUCKETS).for_each(|bucket| directory.assign(Bucket(bucket)));
+    (0..BUCKETS as u8).for_each(|bucket| directory.assign(Bucket(bucket)));
     let own = directory.own().choices.values().filter(|choice| choice.node == NodeId(0)).count();
     network.avoided = vec![NodeId(0)];
     network.run(30);
