@@ -58,7 +58,7 @@ fn run(seed: u64, sickness: Sickness, kinds: &'static [&'static str]) -> Tally {
     let mut world = start_with_executors(seed, quiet(HOSTS, 12));
     let tally = Rc::default();
     let mut rng = Rng::new(seed);
-    for host in (0..HOSTS).cycle().take(16) {
+    for host in (0..HOSTS).cycle().take(20) {
         let tally = (host != sick).then(|| Rc::clone(&tally));
         let rng = rng.fork();
         world.add_client(host, async move |client| transfer(client, kinds, rng, tally).await);
