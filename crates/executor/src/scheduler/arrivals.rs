@@ -9,7 +9,7 @@ use flotilla_commands::{CallReply, CallRequest, Invocation};
 use flotilla_protocol::call::CallJob;
 use flotilla_protocol::report::KeyLoad;
 use flotilla_protocol::request::{Failure, FailureReason};
-use flotilla_types::{Key, Permit, SMALL_BYTES_MAX};
+use flotilla_types::{Key, Outcome, Permit, SMALL_BYTES_MAX};
 
 const CALLS_MAX: usize = 10_000;
 
@@ -132,7 +132,7 @@ impl Scheduler {
     /// time, it proves no lack of a quorum.
     pub(super) fn answer_failure(&mut self, call: Box<PendingCall>, failure: Failure) {
         let has_run_out_of_time = failure.reason == FailureReason::NoQuorum
-            && failure.outcome == flotilla_types::Outcome::NotApplied
+            && failure.outcome == Outcome::NotApplied
             && call.is_late(self.host.now());
         if has_run_out_of_time && call.keys().iter().all(self.leader_test()) {
             return self.answer_late(call);

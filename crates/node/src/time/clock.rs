@@ -120,10 +120,13 @@ impl Clock {
     /// What a majority of the clocks has reached, unless a slow clock may have set it.
     fn reached(&self, now: Now, needed: Needed) -> Option<u64> {
         let clocks = self.summary(now, needed.majority)?;
+        // A control leader that counts more nodes than this one may still lack clocks.
+        let has_all =
+            clocks.count as usize >= needed.all && clocks.majority as usize == needed.majority;
         let is_credible = match self.last {
             Some(last) => continued(last, now).saturating_sub(clocks.reached.0) <= FALL_BACK_MS_MAX,
             // If all clocks leave a doubt, half of them are wrong, and waiting does not help.
-            None => is_conclusive(&clocks) || clocks.count as usize >= needed.all,
+            None => is_conclusive(&clocks) || has_all,
         };
         is_credible.then_some(clocks.reached.0)
     }
@@ -234,6 +237,19 @@ mod tests {
         let mut old = clocks(&[4_000, 4_100]);
         old.peers.expire(|_| true, at(20, 0).instant);
         assert_eq!(old.offset_ms(at(20, 9_000_000)), None, "the others are silent");
+    }
+
+    #[test]
+    fn slow_clock_does_not_set_the_first_time_through_a_leader_that_counts_more_nodes() {
+        let now = at(10, 900_000);
+        let (slow, right) = (Timestamp(300_000), now.wall);
+        let clocks =
+            ClockSummary { count: 3, majority: 3, reached: slow, not_passed: right, median: right };
+        let answer =
+            Relayed { leader: NodeId(1), clocks, asked: now.instant, received: now.instant };
+        let mut clock = Clock::default();
+        clock.note_relayed(answer, Needed::of(3));
+        assert_eq!(clock.time(now, Needed::of(3)), None);
     }
 
     fn majority_of(count: usize) -> Needed {
