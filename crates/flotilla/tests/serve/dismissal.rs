@@ -86,7 +86,9 @@ fn killed_client_that_keeps_sending_gets_each_reply_and_no_reset() {
     sender.set_write_timeout(Some(WAIT_MAX)).expect("a timeout");
     let sending = std::thread::spawn(move || {
         let commands = "INCR n\r\n".repeat(1_000);
-        (0..100_000).try_for_each(|_| sender.write_all(commands.as_bytes()))
+        let began = Instant::now();
+        let mut rounds = (0_u64..).take_while(|_| began.elapsed() < WAIT_MAX);
+        rounds.try_for_each(|_| sender.write_all(commands.as_bytes()))
     });
     let reading = std::thread::spawn(move || std::io::read_to_string(socket));
     wait_for("a write", || (integer(operator.run("EXISTS n")) == 1).then_some(()));
