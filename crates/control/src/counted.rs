@@ -1,5 +1,6 @@
 //! The nodes that count wherever a rule needs most nodes (decision 96).
 
+use crate::group::GroupRecord;
 use crate::state::ControlState;
 use flotilla_types::{IdSet, NodeId};
 
@@ -21,9 +22,13 @@ impl ControlState {
     /// Whether the selected nodes have most voters of every group, so that no group can serve
     /// without them.
     pub fn has_all_quorums(&self, is_selected: impl Fn(NodeId) -> bool) -> bool {
-        self.groups.values().all(|record| {
-            let selected = record.voters.iter().filter(|voter| is_selected(voter.node));
-            2 * selected.count() > record.voters.len()
-        })
+        self.groups.values().all(|record| record.has_quorum(&is_selected))
+    }
+}
+
+impl GroupRecord {
+    pub fn has_quorum(&self, is_selected: impl Fn(NodeId) -> bool) -> bool {
+        let selected = self.voters.iter().filter(|voter| is_selected(voter.node));
+        2 * selected.count() > self.voters.len()
     }
 }

@@ -199,7 +199,7 @@ impl HttpStream {
             && self.socket.poll_closed(cx).is_ready()
             && self.backend.starting().is_none()
         {
-            presence.note_closed(self.backend.gateway().now());
+            presence.note_closed(self.backend.gateway().now(), self.socket.ending());
             cx.waker().wake_by_ref();
         }
     }

@@ -4,11 +4,14 @@
 //! segment takes up to 64 KiB. So with many connections, a socket writes half of its part, and then
 //! asks whether it is writable. That holds only while less than the other half is unsent.
 
+use crate::read_ahead::ReadAhead;
 use crate::receive_buffer::ReceiveBuffer;
 use crate::socket_options::{UNSENT_BYTES_MAX, set_unsent_bytes_max};
+use crate::tcp_times::ending_of;
 use flotilla_gateway::Admission;
 use flotilla_network::tls::Socket;
 use flotilla_node::MemoryBudget;
+use flotilla_protocol::recipient::Ending;
 use futures_util::FutureExt;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use std::io::{self, IoSlice};
@@ -35,13 +38,18 @@ pub struct ClientSocket {
     /// The bytes that it has written since it was last found writable.
     unchecked_bytes: usize,
     receive_buffer: ReceiveBuffer,
+    /// Only with TLS.
+    ahead: Option<Box<ReadAhead>>,
     next_end_check: Option<Pin<Box<Sleep>>>,
 }
 
 impl ClientSocket {
     pub fn new(socket: Socket, admission: &Arc<Admission>, memory: &MemoryBudget) -> ClientSocket {
+        let ahead = matches!(socket, Socket::Tls(_))
+            .then(|| Box::new(ReadAhead::new(admission.receive_buffers())));
         ClientSocket {
             socket,
+            ahead,
             admission: Arc::clone(admission),
             pool_bytes: memory.socket_bytes(),
             unsent_bytes_max: UNSENT_BYTES_MAX,
@@ -55,9 +63,14 @@ impl ClientSocket {
         self.socket
     }
 
-    /// Ready once the client has closed its side, also behind unread bytes. It needs no system
-    /// call, because the runtime gets that news with its other events.
+    /// Ready once the client has closed its side of TCP or of TLS, also behind unread bytes. It
+    /// needs no system call, because the runtime gets that news with its other events.
     pub fn poll_closed(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        if let Some(ahead) = &mut self.ahead
+            && ahead.fill(&mut self.socket, cx)
+        {
+            return Poll::Ready(());
+        }
         let tcp = self.socket.tcp();
         // A socket is usually writable, so that this future ends at once.
         let state = tcp.ready(Interest::READABLE | Interest::WRITABLE).now_or_never();
@@ -73,6 +86,16 @@ impl ClientSocket {
             timer.as_mut().reset(tokio::time::Instant::now() + END_CHECK_INTERVAL);
         }
         Poll::Pending
+    }
+
+    /// Call this once the client has closed its side. `None` if the kernel has no times.
+    pub fn ending(&self) -> Option<Ending> {
+        let tcp = self.socket.tcp();
+        let has_unread = match &self.ahead {
+            Some(ahead) => ahead.has_bytes(),
+            None => rustix::io::ioctl_fionread(tcp).is_ok_and(|bytes| bytes > 0),
+        };
+        ending_of(tcp, has_unread)
     }
 
     /// How many of the desired bytes the next write may have.
@@ -113,9 +136,15 @@ impl AsyncRead for ClientSocket {
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let ClientSocket { socket, receive_buffer, .. } = &mut *self;
+        let ClientSocket { socket, receive_buffer, ahead, .. } = &mut *self;
         let filled = buffer.filled().len();
-        ready!(Pin::new(&mut *socket).poll_read(cx, buffer))?;
+        if let Some(ahead) = ahead
+            && let Some(result) = ahead.take(buffer)
+        {
+            result?;
+        } else {
+            ready!(Pin::new(&mut *socket).poll_read(cx, buffer))?;
+        }
         receive_buffer.note_read(buffer.filled().len() - filled, socket.tcp());
         Poll::Ready(Ok(()))
     }

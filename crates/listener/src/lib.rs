@@ -9,7 +9,8 @@
 //! | `access`, `audit` | the user of a token, the audit log |
 //! | `per_thread`, `redis_metrics` | metrics that each thread counts separately |
 //! | `counts` | the keys and Redis clients of the whole cluster |
-//! | `client_socket` | limits the unsent bytes in the kernel |
+//! | `client_socket` | limits the unsent bytes in the kernel, and shows whether the client has left |
+//! | `read_ahead`, `tcp_times` | finds the end of a TLS stream; asks the kernel when a stream ended |
 #![allow(clippy::disallowed_methods, reason = "this crate uses clocks, files and threads")]
 
 pub mod accept;
@@ -22,10 +23,12 @@ pub mod counts;
 pub mod old_tokens;
 pub mod options;
 pub mod per_thread;
+mod read_ahead;
 mod receive_buffer;
 pub mod redis_metrics;
 pub mod serve;
 mod socket_options;
+mod tcp_times;
 
 pub use access::Users;
 pub use options::ListenerOptions;

@@ -5,11 +5,17 @@
 
 use flotilla_types::Instant;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
+use std::sync::atomic::{AtomicU8, AtomicU64};
 use std::time::Duration;
 
 /// A request has waited if it has not ended after this time.
 pub const TRUSTED_TIME: Duration = Duration::from_millis(100);
+/// A client that shares one connection among its tasks still sends when it gives a request up. So
+/// its close counts as giving up after this time, which is below the shortest advised timeout.
+const SENDING_TIME_MAX: Duration = Duration::from_millis(750);
+/// The kernel rounds its times by up to this.
+const KERNEL_TICK: Duration = Duration::from_millis(10);
 
 /// A socket does not show whether a client has left, or has closed only its side and still reads,
 /// as `nc` does. The later a state is in this list, the more certain is the departure.
@@ -18,6 +24,8 @@ pub enum ClientState {
     Open,
     /// The client has closed its side right after its last request.
     Closed,
+    /// One of its commands has then waited, so items that it takes would probably reach nobody.
+    Stalled,
     /// The client has closed its side after waiting for a reply, as it does at a timeout.
     GaveUp,
     /// The connection has ended, or the node has dropped one of its requests. No later one may run.
@@ -29,6 +37,31 @@ pub enum ClientState {
 pub struct Presence {
     state: AtomicU8,
     input_nanos: AtomicU64,
+    arrival_nanos: AtomicU64,
+}
+
+/// What the kernel knows about a connection whose client has closed its side. Its times also hold
+/// if the node has looked late.
+#[derive(Clone, Copy, Debug)]
+pub struct Ending {
+    /// The time since the close.
+    pub close_age: Duration,
+    /// The time since the last bytes arrived. With TLS, these may be the close itself.
+    pub input_age: Duration,
+    /// The time since the node last sent bytes, or else since the connection was opened.
+    pub output_age: Duration,
+    /// Whether further requests wait behind those that were read.
+    pub has_unread: bool,
+}
+
+impl Ending {
+    /// Stands in for the kernel: the close is new, and the requests may be old.
+    const JUST_NOTICED: Ending = Ending {
+        close_age: Duration::ZERO,
+        input_age: Duration::ZERO,
+        output_age: Duration::from_secs(3_600),
+        has_unread: false,
+    };
 }
 
 /// The clients that wait for a request.
@@ -44,8 +77,8 @@ pub enum Recipient {
 
 impl Presence {
     pub fn state(&self) -> ClientState {
-        use ClientState::{Closed, GaveUp, Left, Open};
-        [Open, Closed, GaveUp, Left][usize::from(self.state.load(Relaxed))]
+        use ClientState::{Closed, GaveUp, Left, Open, Stalled};
+        [Open, Closed, Stalled, GaveUp, Left][usize::from(self.state.load(Acquire))]
     }
 
     pub fn is_closed(&self) -> bool {
@@ -54,7 +87,7 @@ impl Presence {
 
     /// The state never goes back.
     pub fn advance_to(&self, state: ClientState) {
-        self.state.fetch_max(state as u8, Relaxed);
+        self.state.fetch_max(state as u8, Release);
     }
 
     /// Since when the client waits for the replies to its requests.
@@ -69,12 +102,35 @@ impl Presence {
         }
     }
 
+    /// The earliest time at which the requests of a closed side may have reached this machine.
+    pub fn arrived_at(&self) -> Instant {
+        Instant::from_nanos(self.arrival_nanos.load(Relaxed))
+    }
+
     /// The socket shows that the client has closed its side.
-    pub fn note_closed(&self, now: Instant) {
-        if !self.is_closed() {
-            let has_waited = now >= self.waits_since() + TRUSTED_TIME;
-            self.advance_to(if has_waited { ClientState::GaveUp } else { ClientState::Closed });
+    pub fn note_closed(&self, now: Instant, ending: Option<Ending>) {
+        if self.is_closed() {
+            return;
         }
+        let ending = ending.unwrap_or(Ending::JUST_NOTICED);
+        let read_at = self.waits_since();
+        let closed_at = now.saturating_sub(ending.close_age);
+        let input_at = now.saturating_sub(ending.input_age);
+        let output_at = now.saturating_sub(ending.output_age);
+
+        // Later bytes hide the time of the first ones, and so does a pause of the whole machine.
+        // But a request is not older than its connection, or than the reply before it.
+        let latest = read_at.min(input_at);
+        let mut earliest = latest.saturating_sub(TRUSTED_TIME);
+        if output_at <= latest + KERNEL_TICK {
+            earliest = output_at.clamp(earliest, latest);
+        }
+        self.arrival_nanos.store(earliest.as_nanos(), Relaxed);
+
+        let last_request_at = if ending.has_unread { input_at } else { latest };
+        let has_waited =
+            closed_at >= last_request_at + TRUSTED_TIME || closed_at >= read_at + SENDING_TIME_MAX;
+        self.advance_to(if has_waited { ClientState::GaveUp } else { ClientState::Closed });
     }
 }
 
@@ -113,5 +169,62 @@ impl Recipient {
         let mut latest = ClientState::Open;
         self.for_each(&mut |presence, _| latest = latest.max(presence.state()));
         latest
+    }
+
+    /// Whether one of its clients must get nothing more from its request.
+    pub fn has_left(&self) -> bool {
+        let mut has_left = false;
+        self.for_each(&mut |presence, trusted_until| {
+            let state = presence.state();
+            has_left |= state == ClientState::Left;
+            has_left |= state == ClientState::Stalled && trusted_until.is_some();
+        });
+        has_left
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ClientState::{Closed, GaveUp};
+
+    /// All times are in milliseconds. The node looks at 10,000.
+    fn close(
+        output: u64,
+        read: u64,
+        input: u64,
+        close: u64,
+        has_unread: bool,
+    ) -> (ClientState, u64) {
+        let at = |ms| Instant::ZERO + Duration::from_millis(ms);
+        let age = |ms| at(10_000) - at(ms);
+        let presence = Presence::default();
+        presence.note_input(at(read));
+        let ending = Ending {
+            close_age: age(close),
+            input_age: age(input),
+            output_age: age(output),
+            has_unread,
+        };
+        presence.note_closed(at(10_000), Some(ending));
+        (presence.state(), presence.arrived_at().as_nanos() / 1_000_000)
+    }
+
+    #[test]
+    fn times_of_the_kernel_hold_although_the_node_looks_late() {
+        // A new connection, and one from a pool, send and close.
+        assert_eq!(close(5_000, 9_000, 5_000, 5_000, false), (Closed, 5_000));
+        assert_eq!(close(1_000, 5_000, 5_000, 5_001, false), (Closed, 4_900));
+        // A client waits for a second, while the node is paused.
+        assert_eq!(close(1_000, 9_000, 5_000, 6_000, false), (GaveUp, 4_900));
+        // The same with TLS, after the node has read the request and answered an earlier one.
+        assert_eq!(close(5_050, 5_000, 6_000, 6_000, false), (GaveUp, 4_900));
+    }
+
+    #[test]
+    fn client_that_sends_until_it_closes_has_given_up_only_after_a_long_wait() {
+        assert_eq!(close(1_000, 5_000, 5_400, 5_401, true).0, Closed);
+        assert_eq!(close(1_000, 5_000, 5_100, 5_400, true).0, GaveUp);
+        assert_eq!(close(1_000, 5_000, 5_999, 6_000, true).0, GaveUp);
     }
 }

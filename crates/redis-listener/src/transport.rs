@@ -10,6 +10,7 @@ use crate::backlog::Backlog;
 use crate::input::Input;
 use crate::operator::Buffers;
 use flotilla_listener::client_socket::ClientSocket;
+use flotilla_protocol::recipient::Ending;
 use flotilla_redis::{Interruption, Replies, Session, Transport, TransportError, Turn};
 use futures_util::future::LocalBoxFuture;
 use std::future::poll_fn;
@@ -305,6 +306,14 @@ impl Transport for SocketTransport<'_> {
 
     fn poll_closed(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         if self.backlog.has_ended() { Poll::Ready(()) } else { self.socket.poll_closed(cx) }
+    }
+
+    fn ending(&self) -> Option<Ending> {
+        let ending = self.socket.ending()?;
+        Some(Ending {
+            has_unread: ending.has_unread || self.backlog.received_bytes() > 0,
+            ..ending
+        })
     }
 
     fn is_dismissed(&self) -> bool {

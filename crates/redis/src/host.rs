@@ -8,6 +8,7 @@ use flotilla_commands::{
 };
 use flotilla_gateway::{Gateway, Pending};
 use flotilla_protocol::access::TokenHash;
+use flotilla_protocol::recipient::Ending;
 use flotilla_types::{Rights, Space};
 use futures_util::future::LocalBoxFuture;
 use std::io;
@@ -49,6 +50,10 @@ pub trait Transport {
     ) -> LocalBoxFuture<'a, Result<Option<Result<(), Interruption>>, TransportError>>;
     /// Ready once the client has closed its side.
     fn poll_closed(&mut self, cx: &mut Context<'_>) -> Poll<()>;
+    /// What is known about that close, apart from the time at which it was noticed.
+    fn ending(&self) -> Option<Ending> {
+        None
+    }
 
     /// Whether no further command may begin, because of a [`crate::Dismissal`].
     fn is_dismissed(&self) -> bool;

@@ -5,7 +5,6 @@ use flotilla_commands::CallRequest;
 use flotilla_gateway::on_behalf_of;
 use flotilla_protocol::recipient::{ClientState, Presence, Recipient, TRUSTED_TIME};
 use flotilla_types::{Feature, Instant, planted_bug};
-use std::cell::Cell;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::rc::Rc;
@@ -20,13 +19,11 @@ const STALL_TIME: Duration = Duration::from_millis(500);
 pub(crate) struct PresenceWatch {
     node: Rc<dyn Node>,
     presence: Arc<Presence>,
-    /// The client had closed its side by the end of a stall.
-    has_stalled: Cell<bool>,
 }
 
 impl PresenceWatch {
     pub(crate) fn new(node: Rc<dyn Node>) -> PresenceWatch {
-        PresenceWatch { node, presence: Arc::default(), has_stalled: Cell::new(false) }
+        PresenceWatch { node, presence: Arc::default() }
     }
 
     pub(crate) fn note_input(&self) {
@@ -45,7 +42,12 @@ impl PresenceWatch {
 
     /// Whether items that a command takes now would probably reach nobody.
     pub(crate) fn has_lost_reader(&self) -> bool {
-        self.has_stalled.get() || self.presence.state() >= ClientState::GaveUp
+        self.presence.state() >= ClientState::Stalled
+    }
+
+    /// Whether a refusal of this client's commands concerns only those that take items.
+    pub(crate) fn has_lost_only_reader(&self) -> bool {
+        self.presence.state() == ClientState::Stalled
     }
 
     /// A command has not run because its client has left, so no later one may run.
@@ -86,19 +88,13 @@ impl PresenceWatch {
         mut commands: Pin<&mut impl Future<Output = T>>,
         transport: &mut dyn Transport,
     ) -> impl Future<Output = T> {
-        let mut was_watching = false;
         poll_fn(move |cx| {
             let recipient = Recipient::Client(Arc::clone(&self.presence));
             let result = on_behalf_of(&*self.node, Some(recipient), || commands.as_mut().poll(cx));
             if result.is_ready() || self.is_closed() {
                 return result;
             }
-            if !std::mem::replace(&mut was_watching, true) {
-                self.check(transport, cx);
-            } else if transport.poll_closed(cx).is_ready() {
-                self.presence.note_closed(self.node.now());
-            }
-            if self.is_closed() {
+            if self.check(transport, cx) {
                 cx.waker().wake_by_ref();
             }
             result
@@ -108,7 +104,7 @@ impl PresenceWatch {
     /// Call this after commands that have run for so long.
     pub(crate) async fn note_run(&self, time: Duration, transport: &mut dyn Transport) {
         if time >= STALL_TIME && self.has_closed(transport).await {
-            self.has_stalled.set(true);
+            self.presence.advance_to(ClientState::Stalled);
         }
     }
 
@@ -117,11 +113,10 @@ impl PresenceWatch {
         poll_fn(|cx| Poll::Ready(self.check(transport, cx))).await
     }
 
-    /// Returns whether the client has closed its side. If not, `cx` is woken when it does. The
-    /// time of the close is unknown, so it does not show that the client has given up.
+    /// Returns whether the client has closed its side. If not, `cx` is woken when it does.
     pub(crate) fn check(&self, transport: &mut dyn Transport, cx: &mut Context<'_>) -> bool {
         if !self.is_closed() && transport.poll_closed(cx).is_ready() {
-            self.presence.advance_to(ClientState::Closed);
+            self.presence.note_closed(self.node.now(), transport.ending());
         }
         self.is_closed()
     }

@@ -134,6 +134,7 @@ fn planted_bugs_are_found_and_ordinary_seeds_cover_everything() {
     let scripted = [
         PlantedFault::RunIgnored,
         PlantedFault::LateWriteAccepted,
+        PlantedFault::WorkOutlivesSender,
         PlantedFault::ReservationsOutOfOrder,
         PlantedFault::CommitWaitsWithReservation,
         PlantedFault::DeleteBeforeAnswer,

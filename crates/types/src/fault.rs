@@ -189,6 +189,8 @@ crate::listed_enum! {
         AbandonedWriteSent,
         /// A leader accepts a write that has waited in a cut link.
         LateWriteAccepted,
+        /// A leader keeps a waiting write although it has lost the node of its client.
+        WorkOutlivesSender,
         /// A shard accepts a ticket after it has answered that it never will.
         CancelledTicketAccepted,
         /// A shard answers that a call had no effect although its commit is prepared.

@@ -7,7 +7,6 @@ use super::rows::Rows;
 use super::{PendingCall, Scheduler};
 use crate::stats;
 use flotilla_commands::{Attempt, CallReply, Delay, Environment, LocalStore, Pass};
-use flotilla_protocol::recipient::ClientState;
 use flotilla_protocol::request::{Cause, Failure};
 use flotilla_types::{CLOCK_TOLERANCE_MS, Key};
 use std::time::Duration;
@@ -140,7 +139,7 @@ impl Scheduler {
         local_store: &dyn LocalStore,
     ) -> Option<Box<PendingCall>> {
         call.update_reader();
-        if call.client_state() == ClientState::Left {
+        if call.has_lost_client() {
             self.answer(call, Err(Failure::client_left()));
         } else if call.is_late(self.host.now()) {
             self.answer_late(call);

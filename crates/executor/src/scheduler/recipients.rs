@@ -16,12 +16,16 @@ impl PendingCall {
         self.recipient.as_ref().map_or(ClientState::Open, Recipient::state)
     }
 
+    pub(super) fn has_lost_client(&self) -> bool {
+        self.recipient.as_ref().is_some_and(Recipient::has_left)
+    }
+
     pub(super) fn has_reader(&self) -> bool {
         self.request.reply_space != Some(CallRequest::NO_READER)
     }
 
     fn has_just_lost_reader(&self) -> bool {
-        self.client_state() >= ClientState::GaveUp
+        self.client_state() >= ClientState::Stalled
             && self.has_reader()
             && self.request.may_take_items()
     }

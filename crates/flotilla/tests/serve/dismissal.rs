@@ -1,15 +1,13 @@
 //! What a Redis client gets when its node sends it away (decision 103).
 
-use super::{binary, wait_for};
+use super::{binary, connect_with_tls, wait_for};
 use crate::redis::Redis;
 use crate::{WAIT_MAX, block_on};
 use flotilla_api::redis::Value;
 use flotilla_local_cluster::cluster::{Cluster, redis_specs};
-use rustls::pki_types::{CertificateDer, pem::PemObject};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// A dismissed connection may wait for 35 s. One that need not wait closes well before that.
@@ -96,26 +94,6 @@ fn killed_client_that_keeps_sending_gets_each_reply_and_no_reset() {
     let replies = reading.join().expect("no panic").expect("an orderly close");
     assert!(sending.join().expect("no panic").is_err());
     assert_eq!(replies.lines().count(), integer(operator.run("INCRBY n 0")));
-}
-
-fn connect_with_tls(cluster: &Cluster, address: SocketAddr) -> impl Read + Write + use<> {
-    let pem = wait_for("the authority", || block_on(cluster.client().get("/ca.pem")).ok());
-    let mut roots = rustls::RootCertStore::empty();
-    roots.add(CertificateDer::from_pem_slice(&pem).expect("PEM")).expect("a certificate");
-    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let config = rustls::ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .expect("versions")
-        .with_root_certificates(roots)
-        .with_no_client_auth();
-    let config = Arc::new(config);
-    wait_for("a handshake", || {
-        let name = "localhost".try_into().expect("a name");
-        let mut session = rustls::ClientConnection::new(Arc::clone(&config), name).expect("TLS");
-        let mut socket = Redis::at(address).into_socket();
-        session.complete_io(&mut socket).ok()?;
-        Some(rustls::StreamOwned::new(session, socket))
-    })
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 mod caching;
 mod cluster_secret;
+mod departures;
 mod disk_quota;
 mod dismissal;
 mod frozen_nodes;
@@ -13,10 +14,16 @@ mod second_cluster;
 mod sentinel;
 mod settings;
 
+use crate::redis::Redis;
 use crate::{WAIT_MAX, block_on, wait_for};
 use flotilla_client::Client;
+use flotilla_local_cluster::cluster::Cluster;
 use flotilla_local_cluster::{NodeProcess, NodeSpec, free_addresses, wait_ready};
+use rustls::pki_types::{CertificateDer, pem::PemObject};
+use rustls::{ClientConnection, StreamOwned};
+use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// `FLOTILLA_BINARY` selects another build.
@@ -46,6 +53,29 @@ fn start_ready(spec: &NodeSpec) -> NodeProcess {
 
 fn client(spec: &NodeSpec) -> Client {
     Client::new(vec![spec.endpoint()], Duration::from_secs(10))
+}
+
+fn connect_with_tls(
+    cluster: &Cluster,
+    address: SocketAddr,
+) -> StreamOwned<ClientConnection, TcpStream> {
+    let pem = wait_for("the authority", || block_on(cluster.client().get("/ca.pem")).ok());
+    let mut roots = rustls::RootCertStore::empty();
+    roots.add(CertificateDer::from_pem_slice(&pem).expect("PEM")).expect("a certificate");
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+    let config = rustls::ClientConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()
+        .expect("versions")
+        .with_root_certificates(roots)
+        .with_no_client_auth();
+    let config = Arc::new(config);
+    wait_for("a handshake", || {
+        let name = "localhost".try_into().expect("a name");
+        let mut session = ClientConnection::new(Arc::clone(&config), name).expect("TLS");
+        let mut socket = Redis::at(address).into_socket();
+        session.complete_io(&mut socket).ok()?;
+        Some(StreamOwned::new(session, socket))
+    })
 }
 
 fn exit_code(process: &mut NodeProcess) -> Option<i32> {

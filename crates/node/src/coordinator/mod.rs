@@ -507,6 +507,7 @@ impl Coordinator {
                 FailureReason::NoQuorum | FailureReason::NotLeader | FailureReason::Timeout
             ) {
                 cx.note_held_up();
+                parked.client.waiter.note_shard_failed(cx);
             }
             if parked.client.waiter.dismiss_if_abandoned(cx) {
                 parked.client.fail(Failure::client_left(), turn);

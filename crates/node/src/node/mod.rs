@@ -197,6 +197,7 @@ impl Node {
             Event::Request { reply_id, request, terms, expires, recipient } => {
                 let may_write = request.may_change_something();
                 let waiter = Waiter {
+                    began: now.instant,
                     terms,
                     recipient,
                     may_write,

@@ -111,7 +111,8 @@ impl Node {
         };
         let due: Vec<_> = self.held.extract_if(.., is_due).collect();
         for HeldRequest { waiter, request, .. } in due {
-            self.handle_request(waiter, request);
+            // A process that pauses again and again must not hold it once more.
+            self.handle_request(Waiter { began: self.cx.now.instant, ..waiter }, request);
             self.deliver();
         }
     }

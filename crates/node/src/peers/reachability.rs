@@ -4,13 +4,14 @@
 //! Silence is a sign of failure only in a peer that this node monitors (see `heartbeats`). Any
 //! other peer is presumed to be reachable while its link is up. Reports make no such presumption.
 
-use super::Peers;
 use super::transit::Transit;
+use super::{Link, Peers};
 use crate::cluster_health::{JOIN_TIME, time_in_words};
 use crate::peers::echoes::Echoes;
 use crate::turn::effect::{Effects, Notice};
 use flotilla_control::ControlState;
-use flotilla_types::failure_detection::{DISTANT_ELECTION_TIME_MAX, SILENCE_MAX};
+use flotilla_protocol::message::DegradedReason;
+use flotilla_types::failure_detection::{DISTANT_ELECTION_TIME_MAX, PAUSE_MIN, SILENCE_MAX, TICK};
 use flotilla_types::{IdMap, IdSet, Instant, NodeId};
 use std::time::Duration;
 
@@ -132,22 +133,58 @@ impl Peers {
         self.members.get(&node).is_some_and(|peer| peer.is_silent(now + SILENCE_MAX / 2))
     }
 
+    pub(crate) fn is_missed(&self, node: NodeId, now: Instant) -> bool {
+        self.missed_since(node, now).is_some()
+    }
+
+    fn missed_since(&self, node: NodeId, now: Instant) -> Option<Instant> {
+        self.unreachable_since(node, now).or(self.is_falling_silent(node, now).then_some(now))
+    }
+
+    /// Whether the link to a node that waits for a reply has broken or fallen silent since `began`.
+    /// Such a node sends probes, so this one need not monitor it. Each refusal of its request
+    /// allows a longer silence, so that a link which stalls often still delivers.
+    pub(crate) fn was_lost_since(
+        &self,
+        node: NodeId,
+        began: Instant,
+        refusals: u8,
+        now: Instant,
+    ) -> bool {
+        let has_broken = |link: &Link| link.since > began || (link.since == began && !link.is_up);
+        if self.links.get(&node).is_some_and(has_broken) {
+            return true;
+        }
+        if now < began + TICK {
+            return false;
+        }
+        let silence_max = PAUSE_MIN * (1 + u32::from(refusals)) + 2 * self.latency_of(node);
+        self.members.get(&node).is_some_and(|contact| now >= contact.heard + silence_max)
+    }
+
     /// Call this with each tick. The loss of a peer counts as a fault until its groups can have
     /// elected other leaders, and for as long as this node reaches no quorum of some group.
     pub(crate) fn look_for_fault(&mut self, control: &ControlState, now: Instant) {
-        let missed_since = |node| {
-            self.unreachable_since(node, now).or(self.is_falling_silent(node, now).then_some(now))
-        };
-        if self.members.keys().all(|node| missed_since(*node).is_none()) {
+        if !self.members.keys().any(|node| self.is_missed(*node, now)) {
             return;
         }
+        let lost_at = |node: &NodeId| {
+            let is_planned =
+                |at: &Instant| self.degraded(*node, *at) == Some(DegradedReason::ShuttingDown);
+            self.missed_since(*node, now).filter(|at| !is_planned(at))
+        };
         // A node without replicas, such as a new one, fails no request.
-        let last_loss = self.counted.iter().filter_map(|node| missed_since(*node)).max();
+        let last_loss = self.counted.iter().filter_map(lost_at).max();
         if last_loss.is_some_and(|at| now < at + DISTANT_ELECTION_TIME_MAX)
-            || !control.has_all_quorums(|node| missed_since(node).is_none())
+            || !control.has_all_quorums(|node| !self.is_missed(node, now))
         {
             self.fault_seen_at = Some(now);
         }
+    }
+
+    /// Whether the last tick has seen a cut or a failover.
+    pub(crate) fn sees_fault(&self, now: Instant) -> bool {
+        self.fault_seen_at.is_some_and(|at| now <= at + TICK)
     }
 
     /// The last tick at which this node saw a cut or a failover.

@@ -80,7 +80,7 @@ impl Calls {
             Err(failure) => failure.outcome == Outcome::NotApplied,
         };
         if has_no_effect && waiter.dismiss_if_abandoned(cx) {
-            reply = Err(Failure::client_left());
+            reply = Err(waiter.dismissal(cx));
         }
         turn.answer(waiter.to, reply.map_or_else(Reply::Failed, Reply::Called));
     }

@@ -173,7 +173,10 @@ impl Router {
             return turn.moved(waiter, request, 0);
         }
         if waiter.dismiss_if_abandoned(cx) {
-            return unanswered::refuse(&waiter, &request, Failure::client_left(), turn);
+            return unanswered::refuse(&waiter, &request, waiter.dismissal(cx), turn);
+        }
+        if let Some(end) = waiter.paused_until(cx) {
+            return self.park(group, waiter, request, end, cx);
         }
         // One lookup for all the steps below.
         let found = local.replica_of(group);
@@ -323,10 +326,11 @@ impl Router {
         cx: &Context,
         turn: &mut Turn,
     ) {
-        let Forwarded { mut waiter, group, request, sent_at, .. } = match self.forwarded.entry(id) {
+        let sent = match self.forwarded.entry(id) {
             Entry::Occupied(forwarded) if forwarded.get().node == from => *forwarded.remove(),
             _ => return, // It was answered when its time ran out or the link broke.
         };
+        let Forwarded { mut waiter, group, request, sent_at, is_departure_reported, .. } = sent;
         match reply {
             Reply::Failed(Failure { reason: FailureReason::NotLeader, .. }) => {
                 let not_before = self.note_not_leader(group, from, leader, cx);
@@ -356,10 +360,13 @@ impl Router {
             Reply::Failed(failure)
                 if failure.cause() == Some(Cause::ArrivedLate) && !waiter.is_of_peer() =>
             {
-                if cx.now.instant >= sent_at + PAUSE_MIN {
+                if is_departure_reported || cx.now.instant >= sent_at + PAUSE_MIN {
                     waiter.dismiss_if_closed();
                 }
-                cx.note_held_up();
+                // The departure of one client is no fault for the others.
+                if !is_departure_reported {
+                    cx.note_held_up();
+                }
                 waiter.late_arrivals = waiter.late_arrivals.saturating_add(1);
                 self.route(waiter, request, local, cx, turn);
             }
@@ -386,6 +393,14 @@ impl Router {
                 if waiter.to == inquiries::INQUIRER {
                     self.handle_inquiry_answer(group, id, leader.unwrap_or(from), &reply, cx);
                 } else if let ReplyTo::Peer { node, id } = waiter.to {
+                    let reply = match reply {
+                        Reply::Failed(Failure { outcome: Outcome::NotApplied, .. })
+                            if waiter.dismiss_if_abandoned(cx) =>
+                        {
+                            Reply::Failed(waiter.dismissal(cx))
+                        }
+                        reply => reply,
+                    };
                     turn.send(node, PeerMessage::Reply { id, reply, leader: Some(from) });
                 } else if let Reply::Failed(failure) = reply {
                     unanswered::refuse(&waiter, &request, failure, turn);
@@ -484,6 +499,7 @@ fn waiter_of(from: NodeId, forward: &Forward, now: Instant) -> Waiter {
         Recipient::Client(presence.into())
     });
     Waiter {
+        began: now,
         ticket: forward.ticket,
         terms: forward.privileges.into(),
         recipient,

@@ -1,13 +1,13 @@
 //! Ends the forwarded requests of clients that have left, and tells the executors of other nodes
 //! about them. [`Waiter::is_abandoned`] has the rule, and `sessions` cancels writes.
 
-use super::{Forwarded, Router};
+use super::{Forwarded, Local, Router};
 use crate::turn::effect::{ReplyTo, Waiter};
 use crate::turn::{Context, Turn};
 use flotilla_protocol::message::PeerMessage;
 use flotilla_protocol::recipient::{ClientState, Recipient};
 use flotilla_protocol::request::{Failure, Reply};
-use flotilla_types::{Feature, IdMap, NodeId};
+use flotilla_types::{Feature, GroupId, IdMap, NodeId};
 
 /// The answer to an abandoned request in flight. `None` if it must wait for its outcome.
 pub(super) fn early_answer(waiter: &Waiter, cx: &Context) -> Option<Failure> {
@@ -44,10 +44,46 @@ impl Router {
         self.calls.give_up_abandoned(cx, turn);
     }
 
+    /// Those of the calls that this node runs, and of the requests of clients that it has sent on.
+    fn waiters(&self) -> impl Iterator<Item = &Waiter> {
+        let sent = self.with_recipients.iter().filter_map(|id| self.forwarded.get(id));
+        self.calls.waiters().chain(sent.map(|sent| &sent.waiter))
+    }
+
+    /// The executor then begins no commit for these calls, and repeats none.
+    pub(super) fn dismiss_work_of_lost_nodes(&self, cx: &Context) {
+        for waiter in self.waiters().filter(|waiter| waiter.has_lost_sender(cx)) {
+            waiter.dismiss_if_abandoned(cx);
+        }
+    }
+
+    pub(super) fn dismiss_at_failed_shards(&self, local: Local, cx: &Context) {
+        if !cx.peers.sees_fault(cx.now.instant) {
+            return;
+        }
+        let parked =
+            self.parked.iter().flat_map(|(group, all)| all.iter().map(|one| (*group, &one.waiter)));
+        let sent = self.with_recipients.iter().filter_map(|id| self.forwarded.get(id));
+        let sent = sent.map(|sent| (sent.group, &sent.waiter));
+        for (group, waiter) in parked.chain(sent).chain(self.sessions.clients()) {
+            if waiter.has_closed_side() && self.has_failed(group, local, cx) {
+                waiter.note_shard_failed(cx);
+            }
+        }
+    }
+
+    fn has_failed(&self, group: GroupId, local: Local, cx: &Context) -> bool {
+        let answers = |node| !cx.peers.is_missed(node, cx.now.instant);
+        let leads = local.replica_of(group).is_some_and(|replica| replica.is_leader);
+        let has_leader = leads || self.leader_of(group, local, cx).is_some_and(answers);
+        let lacks_quorum =
+            cx.control.groups.get(&group).is_some_and(|one| !one.has_quorum(answers));
+        !has_leader || lacks_quorum
+    }
+
     /// This node runs the calls with these ids, or has relayed them.
     pub(crate) fn handle_gave_up(&self, from: NodeId, ids: &[u64]) {
-        let relayed = self.with_recipients.iter().filter_map(|id| self.forwarded.get(id));
-        for waiter in self.calls.waiters().chain(relayed.map(|sent| &sent.waiter)) {
+        for waiter in self.waiters() {
             if let ReplyTo::Peer { node, id } = waiter.to
                 && node == from
                 && ids.binary_search(&id).is_ok()

@@ -38,6 +38,7 @@ impl Router {
             );
             self.stop_waiting(*sent, Failure::unknown(FailureReason::Timeout, detail), cx, turn);
         }
+        self.dismiss_work_of_lost_nodes(cx);
         self.hints.retain(|_, hint| *hint != node);
         self.scans.handle_link_down(node);
         self.relayed_scans.expire(cx, turn);
@@ -108,6 +109,8 @@ impl Router {
         self.expire(cx, turn);
         self.leave_former_leaders(local, cx, turn);
         self.calls.give_up_deposed(local, cx.now.instant, turn);
+        self.dismiss_work_of_lost_nodes(cx);
+        self.dismiss_at_failed_shards(local, cx);
         self.give_up_abandoned(cx, turn);
         self.inquire(local, cx, turn);
         self.expire_scans(local, cx, turn);

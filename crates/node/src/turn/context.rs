@@ -6,6 +6,7 @@ use crate::turn::event::Now;
 use flotilla_control::{ControlState, NodeState};
 use flotilla_protocol::access::TokenHash;
 use flotilla_protocol::keyspace::SlotMap;
+use flotilla_protocol::recipient::TRUSTED_TIME;
 use flotilla_types::{GroupId, Instant, Key, Membership, NodeId, PlantedFault, Term, Timestamp};
 use std::cell::Cell;
 use std::sync::Arc;
@@ -78,6 +79,12 @@ impl Context {
     /// The end of the last pause of this process, if it has had one.
     pub(crate) fn woke_at(&self) -> Option<Instant> {
         (self.awake_since > self.started).then_some(self.awake_since)
+    }
+
+    /// In a process that has just woken: the time by which its connections have looked at their
+    /// sockets again.
+    pub(crate) fn sockets_seen_at(&self) -> Option<Instant> {
+        self.woke_at().map(|at| at + TRUSTED_TIME).filter(|at| self.now.instant < *at)
     }
 
     /// A request has met a change of its leader, a stalled link or a full executor, so later ones

@@ -1,23 +1,28 @@
-//! Who waits for a request, and the rule by which its client counts as gone (decision 97).
+//! Who waits for a request, and the rule by which its client counts as gone (decisions 97, 104).
 //!
 //! A client that has left may have written again through another node. Its old write must not undo
 //! that, its pop must take nothing, and its read must not keep a connection. But some clients close
-//! their side on purpose. So a closed side counts only for a request that has met a fault.
+//! their side on purpose.
+//!
+//! | The client | Its request ends if |
+//! |---|---|
+//! | has closed its side at once | that request has met a pause, or a shard that has failed |
+//! | has waited, and then closed its side | also if anything has failed or was held up meanwhile |
+//! | is at another node | that node is lost, so that it could not report a departure |
 
 use super::Context;
 use super::effect::ReplyTo;
 use flotilla_protocol::recipient::{ClientState, Presence, Recipient, TRUSTED_TIME};
+use flotilla_protocol::request::Failure;
 use flotilla_protocol::terms::PackedTerms;
-use flotilla_types::{Instant, WriteTicket, planted_bug};
-use std::time::Duration;
-
-/// For this long after a pause of the process, new requests may have waited in their sockets.
-const BACKLOG_TIME: Duration = Duration::from_secs(2);
+use flotilla_types::{Feature, Instant, WriteTicket, planted_bug};
 
 /// A client or node that waits for an answer.
 #[derive(Clone, Debug)]
 pub(crate) struct Waiter {
     pub(crate) to: ReplyTo,
+    /// When this node got the request of a client or of another node.
+    pub(crate) began: Instant,
     pub(crate) expires: Instant,
     /// Set if a session waits for a write, on this node or another.
     pub(crate) ticket: Option<WriteTicket>,
@@ -37,6 +42,7 @@ impl Waiter {
     pub(crate) fn new(to: ReplyTo, expires: Instant) -> Waiter {
         Waiter {
             to,
+            began: Instant::ZERO,
             expires,
             ticket: None,
             terms: PackedTerms::NONE,
@@ -56,11 +62,20 @@ impl Waiter {
         matches!(self.to, ReplyTo::Peer { .. })
     }
 
-    /// Whether a new write must wait: for a backup, or until the connections of a process that has
-    /// just woken have looked at their sockets again.
+    /// Whether a new write must wait: for a backup, or for news of its client.
     pub(crate) fn is_paused(&self, cx: &Context) -> bool {
-        let has_just_woken = || cx.woke_at().is_some_and(|at| cx.now.instant < at + TRUSTED_TIME);
-        cx.is_paused() || (self.recipient.is_some() && has_just_woken())
+        cx.is_paused() || (self.recipient.is_some() && cx.sockets_seen_at().is_some())
+    }
+
+    /// The same for a write that is older than the last pause of this process. A refusal of it may
+    /// have arrived meanwhile, and the node may read that before the close of its client.
+    pub(crate) fn paused_until(&self, cx: &Context) -> Option<Instant> {
+        let is_older = self.began < cx.awake_since && self.may_write && self.recipient.is_some();
+        if is_older && !self.is_of_peer() { cx.sockets_seen_at() } else { None }
+    }
+
+    pub(crate) fn has_closed_side(&self) -> bool {
+        self.recipient.as_ref().map(Recipient::state) > Some(ClientState::Open)
     }
 
     pub(crate) fn has_given_up(&self) -> bool {
@@ -69,16 +84,41 @@ impl Waiter {
 
     /// Whether the request must not be sent, and an attempt in flight must be cancelled.
     pub(crate) fn is_abandoned(&self, cx: &Context) -> bool {
-        self.find_departed(cx, |_| {})
+        self.find_departed(cx, |_, _| {})
     }
 
     /// Like [`Waiter::is_abandoned`], for a caller that then refuses the request. The later
     /// requests of that client are refused too, so that none runs without its predecessor.
     pub(crate) fn dismiss_if_abandoned(&self, cx: &Context) -> bool {
-        self.find_departed(cx, |client| client.advance_to(ClientState::Left))
+        self.find_departed(cx, Presence::advance_to)
     }
 
-    /// The request has met a fault that the node as a whole may not have noticed.
+    /// The answer to a dismissed request that has had no effect. Only the client's own node knows
+    /// whether it still waits, so that node gets a refusal after which it decides anew.
+    pub(crate) fn dismissal(&self, cx: &Context) -> Failure {
+        let is_returned = self.is_of_peer() && cx.control.allows(Feature::Departures);
+        if is_returned { Failure::arrived_late() } else { Failure::client_left() }
+    }
+
+    /// Whether this is the write of another node, which could no longer end it.
+    pub(crate) fn has_lost_sender(&self, cx: &Context) -> bool {
+        let ReplyTo::Peer { node, .. } = self.to else { return false };
+        planted_bug!(cx, WorkOutlivesSender, return false);
+        self.ticket.is_some()
+            && cx.peers.was_lost_since(node, self.began, self.late_arrivals, cx.now.instant)
+            && cx.control.allows(Feature::Departures)
+    }
+
+    /// The request needs a shard without a leader or a quorum. A planned change of the leader is
+    /// no fault, and neither is one that is over at once.
+    pub(crate) fn note_shard_failed(&self, cx: &Context) {
+        if cx.peers.sees_fault(cx.now.instant) && cx.now.instant >= self.began + TRUSTED_TIME {
+            planted_bug!(cx, AbandonedWriteSent, return);
+            self.dismiss_if_closed();
+        }
+    }
+
+    /// The request itself has met a fault.
     pub(crate) fn dismiss_if_closed(&self) {
         let Some(recipient) = &self.recipient else { return };
         recipient.for_each(&mut |client, _| {
@@ -88,12 +128,19 @@ impl Waiter {
         });
     }
 
-    fn find_departed(&self, cx: &Context, handle: impl Fn(&Presence)) -> bool {
-        let Some(recipient) = &self.recipient else { return false };
+    /// Calls `handle` for each client that must get nothing more, with the state that shows this.
+    fn find_departed(&self, cx: &Context, handle: impl Fn(&Presence, ClientState)) -> bool {
+        let has_lost_sender = self.has_lost_sender(cx);
+        let Some(recipient) = &self.recipient else { return has_lost_sender };
         let mut is_found = false;
         recipient.for_each(&mut |client, trusted_until| {
-            if self.has_left(client, trusted_until, cx) {
-                handle(client);
+            let departure = if has_lost_sender {
+                Some(ClientState::Left)
+            } else {
+                self.departure_of(client, trusted_until, cx)
+            };
+            if let Some(state) = departure {
+                handle(client, state);
                 is_found = true;
             }
         });
@@ -101,36 +148,49 @@ impl Waiter {
     }
 
     /// `trusted_until` is set for a pop.
-    fn has_left(&self, client: &Presence, trusted_until: Option<Instant>, cx: &Context) -> bool {
+    fn departure_of(
+        &self,
+        client: &Presence,
+        trusted_until: Option<Instant>,
+        cx: &Context,
+    ) -> Option<ClientState> {
         planted_bug!(
             cx,
             AbandonedPopSent,
             if trusted_until.is_some() {
-                return false;
+                return None;
             }
         );
         planted_bug!(
             cx,
             AbandonedWriteSent,
             if trusted_until.is_none() {
-                return false;
+                return None;
             }
         );
-        let was_held_up = || cx.held_up_at.get() >= Some(client.waits_since());
-        match client.state() {
-            ClientState::Open => false,
-            ClientState::Left => true,
-            ClientState::GaveUp if was_held_up() || trusted_until.is_some() => true,
-            ClientState::Closed | ClientState::GaveUp => {
-                trusted_until.is_some_and(|end| cx.now.instant >= end)
-                    || self.has_met_fault(client.waits_since(), cx)
+        let state = client.state();
+        let was_paused = || self.may_write && cx.woke_at() > Some(client.arrived_at());
+        let has_left = match state {
+            ClientState::Open => return None,
+            ClientState::Closed | ClientState::Stalled => was_paused(),
+            ClientState::GaveUp => {
+                trusted_until.is_some() || was_paused() || may_be_overtaken(client, cx)
             }
+            ClientState::Left => true,
+        };
+        if has_left {
+            return Some(ClientState::Left);
         }
+        // Only the pop ends. The writes before it still run.
+        let end = trusted_until?;
+        (state == ClientState::Stalled || cx.now.instant >= end).then_some(ClientState::Stalled)
     }
+}
 
-    fn has_met_fault(&self, since: Instant, cx: &Context) -> bool {
-        let was_paused = self.may_write && cx.woke_at().is_some_and(|at| since < at + BACKLOG_TIME);
-        // A request that ends at once has not needed the failed nodes.
-        was_paused || cx.peers.fault_seen_at() >= Some(since + TRUSTED_TIME)
-    }
+/// Whether anything has failed or was held up while the client waited. Its request may have waited
+/// for that work: for a fetch, a lock, or the calls before it.
+fn may_be_overtaken(client: &Presence, cx: &Context) -> bool {
+    let since = client.waits_since();
+    // A request that ends at once has not needed the failed nodes.
+    cx.held_up_at.get() >= Some(since) || cx.peers.fault_seen_at() >= Some(since + TRUSTED_TIME)
 }

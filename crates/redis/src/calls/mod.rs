@@ -60,7 +60,15 @@ async fn send_with_scripts(
     if request.commands.is_empty() && request.watched.is_empty() {
         return Ok(Vec::new());
     }
-    match send(request, origin, space_max, scripts, session).await? {
+    let reply = match send(request, origin, space_max, scripts, session).await {
+        Err(failure)
+            if failure.cause() == Some(Cause::ClientLeft) && !session.presence.is_cut_short() =>
+        {
+            return Err(BatchError::Postponed);
+        }
+        result => result?,
+    };
+    match reply {
         CallReply::Done(answer) if answer.values.len() == request.commands.len() => {
             log_notes(answer.notes, session);
             session.returned_jobs.note_call(request, &answer.values);
@@ -158,10 +166,19 @@ pub(crate) async fn send(
     }
     // A blocked command uses its request again.
     (request.route, request.hints, request.was_held_up) = Default::default();
-    if result.as_ref().is_err_and(|failure| failure.cause() == Some(Cause::ClientLeft)) {
+    if result.as_ref().is_err_and(|failure| ends_connection(failure, space_max, session)) {
         presence.cut_short();
     }
     result
+}
+
+/// The writes before a pop must not be dropped with it. A pipeline, which gives each of its calls
+/// a `space_max`, runs them again without it.
+fn ends_connection(failure: &Failure, space_max: Option<usize>, session: &Session<'_>) -> bool {
+    let can_divide = space_max.is_some()
+        && failure.outcome == Outcome::NotApplied
+        && session.presence.has_lost_only_reader();
+    failure.cause() == Some(Cause::ClientLeft) && !can_divide
 }
 
 async fn send_read(request: &CallRequest, session: &Session<'_>) -> Result<CallReply, Failure> {

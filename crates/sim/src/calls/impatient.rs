@@ -1,8 +1,9 @@
-//! Clients that time out, close their connection, and repeat their command at any node.
+//! Clients that time out, close their connection, and continue at any node.
 //!
 //! Each is the only writer of its key. It writes `pending` until that is acknowledged, and then
-//! `paid`. The key must end as `paid`. Linearizability would accept `pending` too, because an
-//! abandoned write never ends.
+//! `paid`. A client that has lost its own node goes on at once, with a plain write of `paid`. The
+//! key must end as `paid`. Linearizability would accept `pending` too, because an abandoned write
+//! never ends.
 
 use super::ONE_WRITER;
 use super::clients::{Client, words};
@@ -16,15 +17,18 @@ use std::rc::Rc;
 use std::time::Duration;
 
 /// The ways in which a write passes a node, with the key `%` and the value `$`. The other keys are
-/// often in other shards.
-pub const ORDER_FORMS: [&str; 6] = [
-    "SET % $",
+/// often in other shards. In the last two, all clients wait for each other.
+pub const ORDER_FORMS: [&str; 8] = [
+    PLAIN_FORM,
     "MSET %/other $ % $",
     "MULTI; HSET {%}/log f $; SET % $; EXEC",
     "EVAL return(redis.call('SET',KEYS[2],'$')) 2 %/other %",
     "EVAL return(redis.call('SET','%','$')) 0",
     "MSET %/other $ %/third $; SET % $",
+    "EVAL redis.call('INCR',KEYS[1])return(redis.call('SET',KEYS[2],'$')) 2 order/count %",
+    "MULTI; INCR order/count; SET % $; EXEC",
 ];
+const PLAIN_FORM: &str = "SET % $";
 const STEP: Duration = Duration::from_millis(50);
 /// In a seeded run, one step in so many begins an order.
 const STEPS_PER_ORDER: u64 = 5;
@@ -34,6 +38,7 @@ pub(super) struct Order {
     form: &'static str,
     timeout: Duration,
     is_pending_stored: bool,
+    has_lost_node: bool,
     /// `None` once `paid` is acknowledged.
     attempt: Option<Attempt>,
     timeouts: usize,
@@ -43,7 +48,15 @@ struct Attempt {
     host: HostNumber,
     socket: Rc<SocketState>,
     deadline: Moment,
+    /// Since when its node is dead or frozen.
+    lost_at: Option<Moment>,
     has_succeeded: Rc<Cell<Option<bool>>>,
+}
+
+impl Order {
+    fn is_paying(&self) -> bool {
+        self.is_pending_stored || self.has_lost_node
+    }
 }
 
 impl World {
@@ -51,8 +64,15 @@ impl World {
     pub fn begin_order(&mut self, host: HostNumber, form: &'static str, timeout: Duration) {
         let calls = self.calls.clone().expect("the run has Redis clients");
         let key = format!("order/{}", calls.orders.borrow().len());
-        let mut order =
-            Order { key, form, timeout, is_pending_stored: false, attempt: None, timeouts: 0 };
+        let mut order = Order {
+            key,
+            form,
+            timeout,
+            is_pending_stored: false,
+            has_lost_node: false,
+            attempt: None,
+            timeouts: 0,
+        };
         self.attempt_order(&mut order, host);
         calls.orders.borrow_mut().push(order);
     }
@@ -99,17 +119,24 @@ impl World {
     }
 
     fn continue_order(&mut self, order: &mut Order) {
-        let Some(attempt) = &order.attempt else { return };
+        let is_paying = order.is_paying();
+        let Some(attempt) = &mut order.attempt else { return };
+        let host = &mut self.hosts[attempt.host];
+        let is_lost = host.running().is_none() || host.paused_until > self.now;
+        attempt.lost_at = is_lost.then(|| attempt.lost_at.unwrap_or(self.now));
         let host = match attempt.has_succeeded.get() {
             None if self.now < attempt.deadline => return,
             None => {
                 order.timeouts += 1;
+                // The others need some time to notice the loss.
+                order.has_lost_node |=
+                    attempt.lost_at.is_some_and(|at| at + order.timeout * 3 / 4 <= self.now);
                 attempt.socket.close();
                 self.wake_services(attempt.host);
                 self.any_host()
             }
             Some(false) => self.any_host(),
-            Some(true) if order.is_pending_stored => return order.attempt = None,
+            Some(true) if is_paying => return order.attempt = None,
             Some(true) => {
                 order.is_pending_stored = true;
                 attempt.host
@@ -119,8 +146,9 @@ impl World {
     }
 
     fn attempt_order(&mut self, order: &mut Order, host: HostNumber) {
-        let value = if order.is_pending_stored { "paid" } else { "pending" };
-        let text = order.form.replace('%', &order.key).replace('$', value);
+        let value = if order.is_paying() { "paid" } else { "pending" };
+        let form = if order.has_lost_node { PLAIN_FORM } else { order.form };
+        let text = form.replace('%', &order.key).replace('$', value);
         let socket = Rc::<SocketState>::default();
         let has_succeeded = Rc::new(Cell::new(None));
         let deadline = self.now + order.timeout;
@@ -128,6 +156,7 @@ impl World {
             host,
             socket: socket.clone(),
             deadline,
+            lost_at: None,
             has_succeeded: has_succeeded.clone(),
         });
         self.add_client(host, async move |client| {

@@ -107,7 +107,9 @@ pub fn planted(fault: PlantedFault) -> (Family, &'static str) {
         | ForgottenRemovalsIgnored
         | VersionOfRemovalNoted => (Family::Calls, calls::WATCHED_KEYS),
         DisconnectIgnored | AbandonedPopSent => (Family::Calls, calls::DISCONNECTS),
-        AbandonedWriteSent | LateWriteAccepted => (Family::Calls, calls::ONE_WRITER),
+        AbandonedWriteSent | LateWriteAccepted | WorkOutlivesSender => {
+            (Family::Calls, calls::ONE_WRITER)
+        }
         EvictionFromWrongDatabase | EvictionIgnoresVersion => (Family::Evictions, calls::EVICTIONS),
         TrackersNotClosed | MultiNotTracked => (Family::Calls, calls::CACHES),
         ReceiptNotChecked => (Family::Calls, calls::JOBS),

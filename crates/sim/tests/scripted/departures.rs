@@ -1,9 +1,10 @@
-//! Clients that time out or close their side, with and without a fault (decision 97).
+//! Clients that time out or close their side, with and without a fault (decisions 97, 104).
 
 use super::driver::{quiet, run_for, start_with_executors};
 use super::{GROUP, leader, seconds};
 use flotilla_api::redis::Value;
 use flotilla_gateway::Gateway;
+use flotilla_node::Event;
 use flotilla_sim::calls::clients::{Client, words};
 use flotilla_sim::calls::{ONE_WRITER, ORDER_FORMS};
 use flotilla_sim::injection::Ending;
@@ -84,6 +85,10 @@ fn pay_orders(hosts: usize, fault: Fault, ms: u64, plant: Option<PlantedFault>) 
         }
         world.run_orders();
     });
+    find_undone_order(world)
+}
+
+fn find_undone_order(mut world: World) -> Option<String> {
     assert!(world.check_orders() >= 5, "too few clients have timed out");
     world.run_until(world.now + seconds(2));
     let violation = world.violation?;
@@ -100,6 +105,92 @@ fn abandoned_writes_do_not_undo_later_ones() {
         }
     }
     assert!(undone.is_empty(), "{undone:#?}");
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Loss {
+    Kill,
+    PowerCut,
+    Freeze,
+}
+
+/// The calls of many clients wait for one key when their node is lost.
+fn lose_node_of_clients(
+    hosts: usize,
+    victim: HostNumber,
+    loss: Loss,
+    plant: Option<PlantedFault>,
+) -> Option<String> {
+    let mut world = start(hosts, plant);
+    for host in &mut world.hosts {
+        host.sickness.syncs = Duration::from_millis(20);
+    }
+    // The client of a killed process sees a reset at once.
+    let timeout = if matches!(loss, Loss::Kill) { Duration::from_millis(100) } else { seconds(1) };
+    for form in ORDER_FORMS[6..].iter().cycle().take(40) {
+        world.begin_order(victim, form, timeout);
+        run_for(&mut world, Duration::from_micros(400));
+    }
+    match loss {
+        Loss::Kill => world.kill(victim, false),
+        Loss::PowerCut => world.kill(victim, true),
+        Loss::Freeze => world.hosts[victim].paused_until = world.now + seconds(6),
+    }
+    world.run_orders();
+    run_for(&mut world, seconds(6));
+    if !matches!(loss, Loss::Freeze) {
+        world.start(victim);
+    }
+    run_for(&mut world, seconds(10));
+    find_undone_order(world)
+}
+
+#[test]
+fn waiting_calls_of_a_lost_node_do_not_undo_later_writes() {
+    let mut undone = Vec::new();
+    for loss in [Loss::Kill, Loss::PowerCut, Loss::Freeze] {
+        for (hosts, victim) in [(3, 0), (3, 1), (3, 2), (5, 1), (5, 4)] {
+            let key = lose_node_of_clients(hosts, victim, loss, None);
+            undone.extend(key.map(|key| (loss, hosts, victim, key)));
+        }
+    }
+    assert!(undone.is_empty(), "{undone:#?}");
+}
+
+#[test]
+fn checker_finds_calls_that_outlive_the_node_of_their_clients() {
+    for loss in [Loss::Kill, Loss::Freeze] {
+        let plant = Some(PlantedFault::WorkOutlivesSender);
+        let mut undone = (0..3).filter_map(|victim| lose_node_of_clients(3, victim, loss, plant));
+        assert!(undone.next().is_some(), "{loss:?}");
+    }
+}
+
+/// The other nodes take the first one for lost, and return its calls.
+#[test]
+fn clients_that_still_wait_get_one_reply_after_their_node_was_silent() {
+    for (fault, ms) in [(Fault::Mute, 600), (Fault::Freeze, 600), (Fault::OneLink, 3_000)] {
+        let mut world = start(3, None);
+        for host in &mut world.hosts {
+            host.sickness.syncs = Duration::from_millis(50);
+        }
+        let replies = Rc::new(Cell::new(0));
+        for number in 0..60 {
+            let replies = Rc::clone(&replies);
+            let script = "table.foreach(KEYS,function(_,k)redis.call('INCR',k)end)";
+            let line = format!("EVAL {script} 3 shared{} own{number} count", number % 6);
+            world.add_client(0, async move |client| {
+                client.open().ask(&line).await.expect("its node is back in time");
+                replies.update(|count| count + 1);
+            });
+            run_for(&mut world, Duration::from_micros(500));
+        }
+        during(&mut world, fault, Duration::from_millis(ms), |_| {});
+        assert_eq!(replies.get(), 60, "{fault:?}");
+        finish(&mut world, 1, seconds(5), async |client| {
+            assert_eq!(client.open().ask("GET count").await, Ok(Value::bulk("60")));
+        });
+    }
 }
 
 /// With one replica of each shard.
@@ -300,14 +391,101 @@ fn closed_side_alone_stops_no_write() {
         for host in slow_hosts {
             world.hosts[host].sickness.syncs = Duration::from_millis(250);
         }
-        finish(&mut world, 0, seconds(120), async |client| {
+        finish(&mut world, 0, seconds(120), async |client| send_and_close(client, 8).await);
+    }
+}
+
+/// Sends a write of each form, and closes its side at once. All of them must be applied.
+async fn send_and_close(client: Client, rounds: usize) {
+    let mut connection = client.open();
+    connection.state().close();
+    for (number, form) in ORDER_FORMS.iter().cycle().take(rounds * ORDER_FORMS.len()).enumerate() {
+        let text = form.replace('%', &format!("k{number}")) + &format!("; GET k{number}");
+        let replies = connection.pipeline(text.split(';').map(words).collect()).await;
+        assert_eq!(replies.last(), Some(&Ok(Value::bulk("$"))), "{text}");
+    }
+}
+
+#[test]
+fn closed_side_loses_no_write_that_is_sent_after_a_pause() {
+    let mut world = start(3, None);
+    let end = world.now + seconds(1);
+    world.hosts[0].paused_until = end;
+    world.run_until(end + Duration::from_millis(150));
+    finish(&mut world, 0, seconds(10), async |client| send_and_close(client, 3).await);
+}
+
+#[test]
+fn closed_side_loses_no_write_when_another_node_stops_as_planned() {
+    for sync_ms in [5, 100] {
+        let mut world = start(3, None);
+        for host in &mut world.hosts {
+            host.sickness.syncs = Duration::from_millis(sync_ms);
+        }
+        let has_ended = Rc::new(Cell::new(false));
+        let shared = Rc::clone(&has_ended);
+        world.add_client(0, async move |client| {
+            send_and_close(client, 20).await;
+            shared.set(true);
+        });
+        run_for(&mut world, Duration::from_millis(300));
+        world.deliver(2, Event::ShutDown);
+        run_for(&mut world, seconds(1));
+        world.kill(2, false);
+        assert!(world.run_until_true(seconds(120), |_| has_ended.get()));
+    }
+}
+
+#[test]
+fn closed_side_loses_no_write_when_a_node_dies_that_its_shard_does_not_need() {
+    let mut world = start_with_executors(1, quiet(3, 1));
+    let leading = leader(&world, GROUP).expect("a leader");
+    for host in &mut world.hosts {
+        host.sickness.syncs = Duration::from_millis(150);
+    }
+    world.kill((leading + 1) % 3, true);
+    finish(&mut world, (leading + 2) % 3, seconds(60), async |client| {
+        send_and_close(client, 2).await
+    });
+}
+
+#[test]
+fn closed_side_ends_a_write_whose_own_shard_has_failed() {
+    let mut world = start(3, None);
+    during(&mut world, Fault::Isolation, seconds(3), |world| {
+        for (number, form) in ORDER_FORMS[..3].iter().cycle().take(30).enumerate() {
+            world.add_client(0, async move |client| {
+                let mut connection = client.open();
+                connection.state().close();
+                let text = form.replace('%', &format!("k{number}"));
+                connection.pipeline(text.split(';').map(words).collect()).await;
+            });
+        }
+    });
+    let keys = String::from_iter((0..30).map(|number| format!(" k{number}")));
+    finish(&mut world, 1, seconds(5), async move |client| {
+        assert_eq!(client.open().ask(&format!("EXISTS{keys}")).await, Ok(Value::Integer(0)));
+    });
+}
+
+/// Such a long pipeline is one call, which waits behind the slow commit of another client.
+#[test]
+fn writes_before_a_pop_that_has_waited_are_applied_without_it() {
+    for host in 0..3 {
+        let mut world = start(3, None);
+        for host in &mut world.hosts {
+            host.sickness.syncs = Duration::from_millis(400);
+        }
+        world.add_client(0, async |client| drop(client.open().ask("RPUSH q job").await));
+        run_for(&mut world, Duration::from_millis(20));
+        finish(&mut world, host, seconds(30), async |client| {
             let mut connection = client.open();
+            connection.divides_writes = false;
             connection.state().close();
-            for (number, form) in ORDER_FORMS.iter().cycle().take(60).enumerate() {
-                let text = form.replace('%', &format!("k{number}")) + &format!("; GET k{number}");
-                let replies = connection.pipeline(text.split(';').map(words).collect()).await;
-                assert_eq!(replies.last(), Some(&Ok(Value::bulk("$"))), "{text}");
-            }
+            let text = "MULTI; RPUSH q more; INCR n; EXEC; SET k v; ".repeat(4) + "LPOP q";
+            connection.pipeline(text.split(';').map(words).collect()).await;
+            assert_eq!(client.open().ask("GET n").await, Ok(Value::bulk("4")));
+            assert_eq!(client.open().ask("LINDEX q 0").await, Ok(Value::bulk("job")));
         });
     }
 }

@@ -71,6 +71,11 @@ impl Sessions {
         Sessions { run, ..Sessions::default() }
     }
 
+    /// The clients of the writes in flight, with the shard of each.
+    pub(super) fn clients(&self) -> impl Iterator<Item = (GroupId, &Waiter)> {
+        self.by_group.iter().flat_map(|(group, one)| one.clients().map(|client| (*group, client)))
+    }
+
     /// Returns the waiter with which the request must be routed.
     pub(super) fn begin(&mut self, client: Waiter, request: &Request, cx: &Context) -> Waiter {
         let needs_ticket = client.ticket.is_none()
@@ -169,6 +174,7 @@ impl Sessions {
             Moved(released) => turn.moved(write.client, write.request, released),
             _ if is_temporary && may_wait => {
                 cx.note_held_up();
+                write.client.note_shard_failed(cx);
                 write.refusals += 1;
                 self.paused.push((next_try, write));
             }

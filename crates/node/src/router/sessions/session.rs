@@ -2,6 +2,7 @@
 
 use super::Write;
 use crate::turn::Context;
+use crate::turn::effect::Waiter;
 use flotilla_protocol::request::Failure;
 use flotilla_protocol::session::SessionStep;
 use flotilla_types::{GroupId, Instant, WriteTicket, planted_bug};
@@ -98,6 +99,10 @@ impl Session {
             }
         }
         writes
+    }
+
+    pub(super) fn clients(&self) -> impl Iterator<Item = &Waiter> {
+        self.open.values().map(|write| &write.client)
     }
 
     pub(super) fn has_clients(&self) -> bool {

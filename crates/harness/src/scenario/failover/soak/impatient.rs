@@ -1,5 +1,6 @@
 //! Clients that give a write up after a second, and continue at the next node. Each writes rising
-//! numbers to its own key, and sees which number it replaces.
+//! numbers to its own key, and sees which number it replaces. Some also count in a shared key, so
+//! that their calls wait for each other when their node fails.
 
 use super::clients::{Clients, REFUSALS};
 use super::faults::Fault;
@@ -15,11 +16,15 @@ use tokio::time::{sleep, timeout};
 /// The shortest timeout that the manual recommends.
 const TIMEOUT: Duration = Duration::from_secs(1);
 const PAUSE: Duration = Duration::from_millis(200);
+const SHARING_PAUSE: Duration = Duration::from_millis(50);
 const WRITES_PER_CONNECTION: usize = 100;
 const SCRIPT: &str = "return redis.call('GETSET', KEYS[1], ARGV[1])";
+const SHARING_SCRIPT: &str =
+    "redis.call('INCR', KEYS[1]) return redis.call('GETSET', KEYS[2], ARGV[1])";
 
 #[derive(Default)]
 pub(super) struct Impatient {
+    shares_key: bool,
     sent: u64,
     acknowledged: u64,
     /// The writes that may still take effect, once, with their Unix times.
@@ -30,6 +35,11 @@ pub(super) struct Impatient {
 }
 
 impl Impatient {
+    /// Every second client shares a key.
+    pub(super) fn new(number: usize) -> Impatient {
+        Impatient { shares_key: number % 2 == 1, ..Impatient::default() }
+    }
+
     /// Runs until it is dropped, or a write is lost.
     pub(super) async fn run(
         &mut self,
@@ -40,13 +50,17 @@ impl Impatient {
         let key = format!("impatient:{id}");
         for turn in id..u64::MAX {
             let (node, mut client) = clients.client(turn, credentials);
-            for _ in 0..WRITES_PER_CONNECTION {
-                sleep(PAUSE).await;
+            for write in 0..WRITES_PER_CONNECTION {
+                sleep(if self.shares_key { SHARING_PAUSE } else { PAUSE }).await;
                 self.sent += 1;
                 let (number, sent_ms) = (self.sent.to_string(), now_ms());
-                let words: &[&str] = match self.sent % 2 {
-                    0 => &["GETSET", &key, &number],
-                    _ => &["EVAL", SCRIPT, "1", &key, &number],
+                // The first write after a failure does not wait behind the abandoned one.
+                let words: &[&str] = if self.shares_key && write > 0 {
+                    &["EVAL", SHARING_SCRIPT, "2", "impatient:count", &key, &number]
+                } else if self.shares_key || self.sent.is_multiple_of(2) {
+                    &["GETSET", &key, &number]
+                } else {
+                    &["EVAL", SCRIPT, "1", &key, &number]
                 };
                 // Dropping the call closes the connection.
                 match timeout(TIMEOUT, client.call(words)).await {
@@ -80,20 +94,27 @@ impl Impatient {
     }
 }
 
-/// A write may be late only in a link that is steadily slow (docs/concepts/guarantees.md).
+/// A write may be late only in a link that is steadily slow, or behind the commits of other clients
+/// on a slow disk (docs/concepts/guarantees.md).
 pub(super) fn check(all: &[Impatient], outages: &Outages) -> anyhow::Result<String> {
     ensure!(all.iter().all(|client| client.acknowledged > 0), "a client has got no reply");
-    let late = Vec::from_iter(all.iter().flat_map(|client| &client.late));
-    for time_ms in &late {
-        let faults = outages.faults_near(time_ms, 0);
-        ensure!(
-            faults.contains(&Fault::Distance) || faults.contains(&Fault::PacketLoss),
-            "the write of {time_ms:?} ms has undone a later one, during {faults:?}"
-        );
+    for client in all {
+        let is_excuse = |fault: &Fault| {
+            matches!(fault, Fault::Distance | Fault::PacketLoss)
+                || (client.shares_key && *fault == Fault::SlowSyncs)
+        };
+        for time_ms in &client.late {
+            let faults = outages.faults_near(time_ms, 0);
+            ensure!(
+                faults.iter().any(is_excuse),
+                "the write of {time_ms:?} ms has undone a later one, during {faults:?}"
+            );
+        }
     }
+    let late: usize = all.iter().map(|client| client.late.len()).sum();
     let sent: u64 = all.iter().map(|client| client.sent).sum();
     let abandoned: usize = all.iter().map(|client| client.timeouts.len()).sum();
-    Ok(format!("{sent} writes, {abandoned} given up, {} late in a slow link", late.len()))
+    Ok(format!("{sent} writes, {abandoned} given up, {late} late beside a slow link or disk"))
 }
 
 pub(super) fn timeouts_without_fault(all: &[Impatient], outages: &Outages) -> usize {
@@ -117,6 +138,7 @@ mod tests {
         };
         let passing = |fault| Vec::from_iter((0..=5).filter(|replaced| passes(*replaced, fault)));
         assert_eq!(passing(Fault::CutOff), [3, 4]);
+        assert_eq!(passing(Fault::SlowSyncs), [3, 4]);
         assert_eq!(passing(Fault::Distance), [2, 3, 4]);
     }
 }

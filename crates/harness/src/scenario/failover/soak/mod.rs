@@ -48,7 +48,7 @@ use trends::Trends;
 const BACKLOG_EVERY: usize = 3;
 const CALM_EVERY: usize = 9;
 const CALM_PAUSES: u32 = 10;
-const IMPATIENT_CLIENTS: usize = 5;
+const IMPATIENT_CLIENTS: usize = 10;
 
 struct Soak<'a> {
     context: &'a RunContext,
@@ -68,7 +68,7 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
     let mut soak = Soak::start(context, report).await?;
     let tenant = Tenant::create(&soak.site, &context.options).await?;
     let mut pipelines = Pipelines::start(&soak.site, context).await?;
-    let mut impatient: [Impatient; IMPATIENT_CLIENTS] = Default::default();
+    let mut impatient: [Impatient; IMPATIENT_CLIENTS] = std::array::from_fn(Impatient::new);
     let (clients, credentials) = (Clients::default(), soak.site.credentials.clone());
     clients.addresses.replace(soak.site.cluster.redis_addresses());
     let writes = impatient.iter_mut().zip(0..).map(|(one, id)| one.run(id, &clients, &credentials));

@@ -350,9 +350,10 @@ impl WaitingRequests {
         cx: &Context,
         turn: &mut Turn,
     ) -> Verdict {
-        if matches!(&entry.waiting, Waiting::Request(waiter, _) if waiter.dismiss_if_abandoned(cx))
+        if let Waiting::Request(waiter, _) = &entry.waiting
+            && waiter.dismiss_if_abandoned(cx)
         {
-            return Verdict::Refuse(Failure::client_left());
+            return Verdict::Refuse(waiter.dismissal(cx));
         }
         if let Waiting::Request(waiter, ShardRequest::Reserve(_)) = &entry.waiting
             && let ReplyTo::Peer { node, .. } = &waiter.to
