@@ -9,8 +9,8 @@
 //! | `access`, `audit` | the user of a token, the audit log |
 //! | `per_thread`, `redis_metrics` | metrics that each thread counts separately |
 //! | `counts` | the keys and Redis clients of the whole cluster |
-//! | `client_socket` | limits the unsent bytes in the kernel, and shows whether the client has left |
-//! | `read_ahead`, `tcp_times` | finds the end of a TLS stream; asks the kernel when a stream ended |
+//! | `client_socket` | limits unsent bytes in the kernel, and shows whether the client has left |
+//! | `read_ahead`, `tcp_times` | finds the end of a TLS stream; asks the kernel when it came |
 #![allow(clippy::disallowed_methods, reason = "this crate uses clocks, files and threads")]
 
 pub mod accept;

@@ -1,7 +1,7 @@
 //! Finds the end of a TLS stream while the requests before it still run.
 //!
 //! TLS ends with an alert, after which a client may keep TCP open until it gets the same alert.
-//! Only decrypting shows that alert, so the input before it must wait here instead of in the kernel.
+//! Only decrypting shows that alert, so the input before it waits here instead of in the kernel.
 
 use flotilla_types::{Permit, Pool};
 use std::collections::VecDeque;

@@ -43,7 +43,9 @@ pub(super) fn encode(buffer: &mut Vec<u8>, offset: u32) {
         let content = index * CONTENT_BYTES..(index + 1) * CONTENT_BYTES;
         let at = index * SECTOR_BYTES;
         let checksum = checksum(hash(&buffer[content.clone()]), offset as usize + at);
-        buffer.copy_within(content, at);
+        if content.start != at {
+            buffer.copy_within(content, at);
+        }
         buffer[at + CONTENT_BYTES..at + SECTOR_BYTES].copy_from_slice(&checksum);
     }
 }
