@@ -4,7 +4,7 @@ use crate::Service;
 use flotilla_commands::{CallRequest, Flags, Note};
 use flotilla_protocol::home::{Home, HomeOfKeys, HomeTable, KeyHash};
 use flotilla_protocol::request::{Cause, Failure};
-use flotilla_types::{Key, Timestamp};
+use flotilla_types::{Feature, Key, Timestamp};
 use std::borrow::Borrow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -65,12 +65,15 @@ impl Service {
         has_several(std::iter::once(first).chain(keys).map(|key| slots.shard_of(key.borrow())))
     }
 
-    /// A write to one shard stays with its leader. A script may use further keys.
+    /// Also a call with one shard goes there. At its own leader, it would fail the home's commits.
     pub(crate) fn choose_home(&self, call: &mut CallRequest) {
-        if (call.has_script() || self.spans_shards(call.keys()))
-            && let Some(home) = self.home_of(call.keys())
-        {
-            (call.route, call.hints.home_until) = (Some(home.key), Some(home.until));
+        // An executor of an earlier release would keep the reply in another shard than the ticket.
+        if call.waited_ms.is_some() && !self.node.allows(Feature::RoutedPops) {
+            return;
+        }
+        if let Some(home) = self.home_of(call.keys()) {
+            call.route = Some(home.key);
+            call.hints.home_until = Some(home.until);
         }
         let reads_time = |script| self.known_homes().time_readers.contains(&script);
         if call.route.is_some() && scripts_of(call).any(reads_time) {

@@ -51,7 +51,7 @@ pub struct CallRequest {
     /// Whether its commit names the connection, for `NOLOOP`. Needs `Feature::CommandEvents`.
     pub is_signed: bool,
     /// Replaces the usual routing key, and need not be one of its keys. Needs
-    /// `Feature::CallRoutes`.
+    /// `Feature::CallRoutes`, and with `waited_ms`, `Feature::RoutedPops`.
     pub route: Option<Key>,
     /// A worker stores a job that it has taken, which counts as a move. Needs
     /// `Feature::DatabaseSettings`.
@@ -183,15 +183,16 @@ impl CallRequest {
         declared.chain(self.watched.iter().map(|(key, _)| key.clone()))
     }
 
-    /// The key whose leader runs it. The pop of a woken client ends by asking for the length of
-    /// the key that woke it. It runs at that key's leader, where all its rivals are put in order.
+    /// The key whose leader runs it.
     pub fn routing_key(&self) -> Option<Key> {
-        let is_woken_pop = self.waited_ms.is_some() && self.commands.len() > 1;
-        if is_woken_pop {
-            self.keys().last()
-        } else {
-            self.route.clone().or_else(|| self.keys().next())
-        }
+        self.route.clone().or_else(|| self.waking_key()).or_else(|| self.keys().next())
+    }
+
+    /// The key that has woken its blocked client. The tries of all rivals for that key are put in
+    /// order. A pop ends by asking for its length, and any other command counts by its first key.
+    pub fn waking_key(&self) -> Option<Key> {
+        self.waited_ms?;
+        if self.commands.len() > 1 { self.keys().last() } else { self.keys().next() }
     }
 
     /// Whether the command with this index is the last of its unit.

@@ -69,6 +69,20 @@ fn woken_pop_runs_at_the_key_that_woke_it() {
 }
 
 #[test]
+fn woken_pop_at_a_home_keeps_its_ticket_with_its_first_key() {
+    let commands = ["BLPOP a b c 0", "LLEN b"].map(MemoryStore::words);
+    let mut request = MemoryStore::default().request(commands.into());
+    request.waited_ms = Some(7);
+    request.hints.home_until = Some(Timestamp(9));
+    for home in ["a", "b", "elsewhere"] {
+        request.route = Key::new(home).ok();
+        assert_eq!(request.routing_key(), request.route);
+        assert_eq!(request.ticket_key(), Key::new("a").ok());
+        assert_eq!(request.waking_key(), Key::new("b").ok());
+    }
+}
+
+#[test]
 fn unresolved_command_gets_its_own_error() {
     let mut store = MemoryStore::default();
     let mut commands = ["NEWPOP k", "XINFO NEW", "LPOP", "SELECT"].map(MemoryStore::words).to_vec();

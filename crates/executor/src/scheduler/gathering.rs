@@ -51,7 +51,7 @@ impl Scheduler {
     pub(super) fn queue_or_gather(&mut self, call: PendingCall) {
         let gathering = &mut self.arrivals.gathering;
         gathering.note_rival(&call);
-        let Some(key) = call.request.waited_ms.and_then(|_| call.request.routing_key()) else {
+        let Some(key) = call.request.waking_key() else {
             return self.queue.add(call);
         };
         let is_first = gathering.tries.is_empty();

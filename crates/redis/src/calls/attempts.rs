@@ -94,8 +94,11 @@ impl Attempts {
         now: Instant,
     ) -> Option<Remedy> {
         assert_eq!(failure.outcome, Outcome::NotApplied, "a call that may have written ran again");
+        let has_met_busy_keys = failure.reason == FailureReason::Locked;
         match failure.cause() {
             Some(Cause::ClientLeft) => return None,
+            // A woken client repeats its tries, unless its timeout or `CLIENT UNBLOCK` has come.
+            _ if has_met_busy_keys && call.waited_ms.is_some() => return None,
             _ if call.is_away() => return Some(Remedy::DropRoute),
             // Its commands can run as a transaction.
             Some(Cause::FullExecutor) if call.hints.has_lost => return None,
@@ -106,9 +109,7 @@ impl Attempts {
             }
             _ => {}
         }
-        // A woken client repeats its own tries, unless its timeout or `CLIENT UNBLOCK` has come.
-        let is_woken = call.waited_ms.is_some();
-        if !self.has_met_busy_keys && !is_woken && failure.reason == FailureReason::Locked {
+        if has_met_busy_keys && !self.has_met_busy_keys {
             self.has_met_busy_keys = true;
             self.pause_until = None;
             return Some(Remedy::DropRoute);
@@ -124,7 +125,7 @@ mod tests {
     use super::*;
     use flotilla_api::redis::Protocol;
     use flotilla_commands::Caller;
-    use flotilla_types::Space;
+    use flotilla_types::{Key, Space};
 
     const TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -158,6 +159,11 @@ mod tests {
         let locked = Err(Failure::not_applied(FailureReason::Locked, ""));
         let mut attempts = Attempts::new(TIMEOUT, Instant::ZERO);
         assert_eq!(attempts.remedy(&locked, &woken, || false, Instant::ZERO), None);
+
+        let guest = CallRequest { route: Key::new("home").ok(), ..woken };
+        assert_eq!(attempts.remedy(&locked, &guest, || false, Instant::ZERO), None);
+        let remedy = attempts.remedy(&Err(Failure::interrupted()), &guest, || false, Instant::ZERO);
+        assert_eq!(remedy, Some(Remedy::DropRoute), "it does not wait for a dead home");
     }
 
     #[test]

@@ -26,7 +26,7 @@ const SHORT_REPLY_BYTES: usize = 128;
 pub(crate) enum Origin {
     Pipeline,
     Multi,
-    /// One try of a blocking command. It runs at the leader of the key that it waits for.
+    /// One try of a blocking command.
     Blocked,
 }
 
@@ -85,7 +85,7 @@ pub(crate) async fn send(
     let Session { service, presence, .. } = session;
     let node = &*service.node;
     let is_read = request.is_read_only();
-    if !is_read && origin != Origin::Blocked {
+    if !is_read {
         service.choose_home(request);
     }
     let recipient = presence.recipient_of(request);

@@ -124,9 +124,9 @@ impl Batch<'_> {
         let may_span = shard.is_none() || self.parts.iter().any(|part| part.shard != shard);
         // For a write, only the keys that can give it a home count.
         work.spans_shards = may_span && (!work.writes || service.spans_shards(self.keys()));
-        if work.spans_shards && work.writes {
+        if work.writes && (work.spans_shards || work.has_transaction) {
             work.has_home = service.home_of(self.keys()).is_some();
-            if !work.is_joined {
+            if !work.is_joined && (work.spans_shards || work.has_home) {
                 work.bytes = self.operations().map(Operation::data_bytes).sum();
             }
         }

@@ -120,12 +120,12 @@ fn first_form_of_plans(work: &Work) -> Form {
     if limit_before_call.is_some() && !work.writes {
         return call_of(work);
     }
-    let avoids_busy_keys = work.spans_shards && work.writes && (work.is_joined || work.is_small());
-    if avoids_busy_keys && work.has_home {
+    let may_share_commit = work.writes && (work.is_joined || work.is_small());
+    if may_share_commit && work.has_home && (work.spans_shards || work.has_transaction) {
         return call_of(work);
     }
     let is_try = if work.writes {
-        avoids_busy_keys && work.allows(Feature::Ages)
+        may_share_commit && work.spans_shards && work.allows(Feature::Ages)
     } else {
         let has_many_reads = work.is_joined && work.operations > LOCKED_READS_MAX;
         work.spans_shards && has_many_reads && work.allows(Feature::Calls)

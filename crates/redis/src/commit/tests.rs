@@ -125,6 +125,17 @@ fn write_to_busy_keys_becomes_a_call() {
 }
 
 #[test]
+fn multi_in_one_shard_goes_to_the_home_of_its_keys() {
+    for (work, last) in [
+        (joined(Plans), Divide),
+        (write(WholeStep, Plans), WAITING),
+        (write(LoneMulti, Plans), FullTransaction),
+    ] {
+        row(Work { has_transaction: true, has_home: true, ..work }, &[refused()], &[UNITS, last]);
+    }
+}
+
+#[test]
 fn large_write_waits_for_busy_keys_unless_it_is_joined() {
     let many = |work| Work { operations: 65, has_home: true, ..spread(work) };
     let long = |work| Work { bytes: (64 << 10) + 1, has_home: true, ..spread(work) };
