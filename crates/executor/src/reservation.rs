@@ -17,7 +17,7 @@ use flotilla_types::{
 use futures_util::TryStreamExt;
 use futures_util::stream::FuturesUnordered;
 use std::cell::Cell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -36,6 +36,27 @@ pub(crate) struct Reservation {
     shards: IdMap<ShardId, Vec<Key>>,
     /// Its renewals end then, or with it.
     renewed_until: Rc<Cell<Instant>>,
+}
+
+/// The home that the leaders get for their keys.
+pub(crate) enum Offer {
+    /// The calls have one.
+    Known(Home),
+    /// Each leader is offered the one of its own keys that the most calls use. So a new home is at
+    /// the leader that finds a key busy.
+    New { uses: BTreeMap<Key, usize> },
+}
+
+impl Offer {
+    fn home_for(&self, keys_of_shard: &[Key]) -> Home {
+        match self {
+            Offer::Known(home) => home.clone(),
+            Offer::New { uses } => {
+                let busiest = keys_of_shard.iter().max_by_key(|key| uses.get(*key));
+                Home::proposed(busiest.expect("a shard is asked for its keys").clone())
+            }
+        }
+    }
 }
 
 /// What the leaders have answered.
@@ -71,11 +92,11 @@ impl Reservation {
     pub(crate) async fn acquire(
         &mut self,
         age: Age,
-        home: Home,
+        offer: Offer,
         deadline: Instant,
     ) -> Result<Grant, Failure> {
         let result = if self.node.allows(Feature::Ages) {
-            self.ask_by_age(age, &home, deadline).await
+            self.ask_by_age(age, &offer, deadline).await
         } else {
             self.ask_in_order(deadline).await
         };
@@ -91,12 +112,17 @@ impl Reservation {
         result
     }
 
-    async fn ask_by_age(&self, age: Age, home: &Home, deadline: Instant) -> Result<Grant, Failure> {
+    async fn ask_by_age(
+        &self,
+        age: Age,
+        offer: &Offer,
+        deadline: Instant,
+    ) -> Result<Grant, Failure> {
         let ask = async |(shard, keys): (&ShardId, &Vec<Key>)| {
             let hashes = keys.iter().take(OFFERED_KEYS_MAX).map(KeyHash::of).collect();
-            let offer =
-                requests::offer_home(*shard, HomeOfKeys { home: home.clone(), keys: hashes });
-            let known = offer.send(&*self.node, deadline - self.node.now());
+            let home = HomeOfKeys { home: offer.home_for(keys), keys: hashes };
+            let known =
+                requests::offer_home(*shard, home).send(&*self.node, deadline - self.node.now());
             let rows = self.ask(*shard, Some(age), deadline).await?;
             Ok::<_, Failure>((*shard, rows, known.await.ok()))
         };

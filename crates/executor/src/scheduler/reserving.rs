@@ -5,7 +5,7 @@
 
 use super::batch::CommitBatch;
 use super::{Event, PendingCall, Scheduler};
-use crate::reservation::{Grant, Reservation};
+use crate::reservation::{Grant, Offer, Reservation};
 use crate::stats;
 use flotilla_commands::{CallReply, LocalStore, Note};
 use flotilla_protocol::age::Age;
@@ -90,13 +90,12 @@ impl Scheduler {
         let time = self.host.time();
         let oldest = calls().filter_map(|call| call.home()).filter(|home| time < home.until).min();
         // Calls of an ended home must not begin a new one there: its keys would never part.
-        let home = oldest.or_else(|| {
-            let key = first
-                .request
-                .keys()
-                .find(|key| keys.contains(key))
-                .or_else(|| keys.first().cloned())?;
-            Some(Home::proposed(key))
+        let offer = oldest.map(Offer::Known).unwrap_or_else(|| {
+            let mut uses = BTreeMap::new();
+            for key in calls().flat_map(|call| call.keys().iter().take(Home::CALL_KEYS_MAX)) {
+                *uses.entry(key.clone()).or_default() += 1;
+            }
+            Offer::New { uses }
         });
         let id = self.rng.next_u64();
         let reservation = Reservation::new(self.host.clone(), id, &keys);
@@ -118,10 +117,7 @@ impl Scheduler {
         let mut held =
             Box::new(Held { reservation, keys, age, is_shared, findings: Findings::default() });
         self.spawn(async move {
-            let grant = match home {
-                Some(home) => held.reservation.acquire(age, home, first.last_start).await,
-                None => Ok(Grant::default()),
-            };
+            let grant = held.reservation.acquire(age, offer, first.last_start).await;
             Event::Reserved(first, held, grant)
         });
     }

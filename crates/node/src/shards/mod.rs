@@ -54,7 +54,6 @@ use crate::turn::{Context, ScanPartRequest, Turn};
 use budget::Usage;
 use bytes::Bytes;
 use flotilla_control::ControlCommand;
-use flotilla_protocol::home::HomeTable;
 use flotilla_storage::log::LogRecord;
 use flotilla_types::{GroupId, Instant, LogIndex, Rng, Term};
 use leadership::hand_over::HandOvers;
@@ -94,7 +93,7 @@ pub(crate) struct Shards {
     reads: Reads,
     scans: ScanParts,
     cursors: Cursors,
-    homes: HomeTable,
+    homes: requests::homes::Homes,
     watches: Watches,
     migrations: Migrations,
     transfers: Transfers,

@@ -2,7 +2,7 @@
 
 pub(crate) mod cursors;
 pub(crate) mod expiry;
-mod homes;
+pub(super) mod homes;
 pub(crate) mod lag;
 pub(crate) mod reads;
 pub(crate) mod scan;
@@ -212,7 +212,7 @@ impl Shards {
                 Reply::Shard(ShardReply::Position(self.cursors.load(group, cursor)))
             }
             Hint::OfferHome(offer) => {
-                let known = Box::new(homes::merge(&mut self.homes, offer, cx));
+                let known = Box::new(self.homes.handle_offer(offer, cx));
                 Reply::Shard(ShardReply::Home(replica.waiting.age_at(cx.now.instant), known))
             }
             Hint::Renew(id) => {
