@@ -55,7 +55,7 @@ impl Scheduler {
             PendingCall::new(&job, request, seed, admission, self.gains.permit(), self.host.now());
         call.share = share;
         self.arrivals.calls += 1;
-
+        self.queue.end_commit(&self.returns.note_call(call.request.caller.client, call.keys()));
         self.queue_or_gather(call);
     }
 

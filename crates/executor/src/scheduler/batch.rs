@@ -36,6 +36,9 @@ pub(super) struct CommitBatch {
     pub(super) share: Option<Permit>,
     /// Its number in `Flights`.
     pub(super) flight: u64,
+    pub(super) began: Instant,
+    /// The calls up to this number had arrived by then.
+    pub(super) last_arrival: u64,
     /// The latest one of its calls. The node answers for a call whose own has passed.
     pub(super) deadline: Instant,
     /// Whether it has one shard, which this node leads.
@@ -123,6 +126,8 @@ impl CommitBatch {
             members,
             commit,
             flight: 0,
+            began: Instant::ZERO,
+            last_arrival: 0,
             bytes,
             share: None,
             deadline: Instant::ZERO,

@@ -52,7 +52,9 @@ impl Scheduler {
                 Ok(())
             };
             let room = room.and_then(|()| self.add_to_share(&mut batch));
-            batch.flight = self.flights.begin(batch.load(), shards, self.host.now());
+            batch.began = self.host.now();
+            batch.last_arrival = self.queue.last_arrival();
+            batch.flight = self.flights.begin(batch.load(), shards, batch.began);
             match room {
                 Ok(()) => self.start_batch(Box::new(batch)),
                 Err(failure) => self.handle_failure(Box::new(batch), &failure),
@@ -265,8 +267,30 @@ impl Scheduler {
             let version = version.or(old_version).unwrap_or_default();
             self.cache.add_committed(&key, stored, version, self.host.now());
         }
+        self.await_clients(&batch);
         for Member { call, reply, .. } in self.end_batch(batch) {
             self.answer(call, Ok(reply));
+        }
+    }
+
+    /// Call this before the batch frees its keys.
+    fn await_clients(&mut self, batch: &CommitBatch) {
+        let keys = &batch.commit.keys;
+        match self.queue.first_waiting_for(keys) {
+            // A lone call has no others to share a commit with.
+            None if batch.members.len() == 1 => return,
+            // The last pass had no room for that call, or it needs other keys too.
+            Some(number) if number <= batch.last_arrival => return,
+            _ => {}
+        }
+        let calls = batch.members.iter().map(|member| &member.call);
+        let clients = calls.map(|call| (call.request.caller.client, call.keys()));
+        let commit_time = self.host.now().saturating_since(batch.began);
+        if let Some(wait) = self.returns.begin(clients, keys, commit_time) {
+            if wait.keeps_keys {
+                self.queue.begin_commit(keys);
+            }
+            self.after(wait.time, Event::WaitEnded(wait.id));
         }
     }
 

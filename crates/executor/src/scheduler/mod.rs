@@ -33,6 +33,7 @@ mod passes;
 mod queue;
 mod recipients;
 mod reserving;
+mod returns;
 mod rows;
 mod shared;
 mod shedding;
@@ -71,6 +72,7 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::task::AtomicWaker;
 use queue::Queue;
 use reserving::Held;
+use returns::{Returns, WaitId};
 use slow::SlowLane;
 use std::cell::RefCell;
 use std::future::poll_fn;
@@ -110,6 +112,7 @@ struct Scheduler {
     cache: Cache,
     ages: AgeClock,
     flights: Flights,
+    returns: Returns,
     /// The earliest time of the next run, in microseconds.
     next_micros: Arc<Mutex<u64>>,
     waiting_calls: GaugePart,
@@ -123,6 +126,8 @@ enum Event {
     /// The tries of woken clients have waited for each other.
     Gathered,
     RenewalsEnded,
+    /// The clients of a commit have had their time to return.
+    WaitEnded(WaitId),
     Reserved(Box<PendingCall>, Box<Held>, Result<Grant, Failure>),
     Supplied(Box<PendingCall>, Result<Supply, Failure>),
     RanSlowly(Box<SlowResult>),
@@ -186,6 +191,7 @@ impl Scheduler {
             cache: shared.cache,
             ages: AgeClock::default(),
             flights: Flights::new(shared.flights),
+            returns: Returns::default(),
             next_micros: shared.next_micros,
             waiting_calls: GaugePart::default(),
             script_bytes: GaugePart::default(),
@@ -235,6 +241,7 @@ impl Scheduler {
             let Poll::Ready(Some(event)) = self.tasks.poll_next_unpin(cx) else { return };
             match event {
                 Event::RenewalsEnded => {}
+                Event::WaitEnded(id) => self.queue.end_commit(&self.returns.end(id)),
                 Event::Tick => self.handle_tick(),
                 Event::Gathered => self.handle_gathered(),
                 Event::Reserved(call, held, grant) => self.handle_reserved(call, held, grant),

@@ -28,6 +28,7 @@ pub(super) struct Queue {
 
 #[derive(Default)]
 struct KeyQueue {
+    /// Includes reservations in flight, and commits that wait for their clients to return.
     commits: u32,
     /// Includes calls that are away for a fetch, a reservation or a slow run.
     calls: BTreeSet<u64>,
@@ -100,6 +101,19 @@ impl Queue {
     pub(super) fn is_busy(&self, key: &Key, number: u64) -> bool {
         let Some(queue) = self.key_queues.get(key) else { return false };
         queue.commits > 0 || queue.calls.first().is_some_and(|first| *first < number)
+    }
+
+    /// No call has a higher number yet.
+    pub(super) fn last_arrival(&self) -> u64 {
+        self.last_number + BEHIND_OVERDUE_CALLS
+    }
+
+    /// The number of the first call that waits for one of the keys.
+    pub(super) fn first_waiting_for(&self, keys: &[Key]) -> Option<u64> {
+        if self.blocked.is_empty() {
+            return None;
+        }
+        keys.iter().filter_map(|key| self.key_queues.get(key)?.calls.first()).min().copied()
     }
 
     pub(super) fn has_waiting_losers(&self) -> bool {

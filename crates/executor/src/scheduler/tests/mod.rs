@@ -8,6 +8,7 @@ mod linear_work;
 mod memory;
 mod node;
 mod receipts;
+mod returning_clients;
 mod tickets;
 
 use flotilla_api::redis::Value::{self, Integer};
