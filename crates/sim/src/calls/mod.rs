@@ -45,6 +45,7 @@ use impatient::Order;
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
+use std::sync::Arc;
 
 pub(crate) const SCRIPTS: &str = "scripts";
 pub(crate) const PAGES: &str = "pages";
@@ -99,6 +100,8 @@ pub struct Calls {
     pub has_usual_sizes: Cell<bool>,
     /// Each call is refused, as if its executor had no memory for it.
     pub has_full_executors: Cell<bool>,
+    /// The sums over all executors.
+    pub executor_stats: Arc<flotilla_executor::Stats>,
     has_events: OnceCell<bool>,
     /// The highest acknowledged value of each key that clients cache.
     cached_counts: RefCell<BTreeMap<String, i64>>,

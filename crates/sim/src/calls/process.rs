@@ -124,7 +124,7 @@ impl World {
             options.cache_bytes_max = 1 << 20;
         }
         let port = Rc::new(Port::new(calls, options, self.scenario.plant, reactor, view, rng));
-        let executor = Executor::new(port.clone(), options, Arc::default());
+        let executor = Executor::new(port.clone(), options, port.calls.executor_stats.clone());
         port.spawn(executor.run());
         let listener = Listener::start(&port);
         let sentinel =

@@ -7,7 +7,7 @@ use flotilla_api::redis::Value;
 use flotilla_feed::{Backup, Sequel};
 use flotilla_gateway::{Gateway, requests};
 use flotilla_sim::calls::clients::{Client, words};
-use flotilla_sim::scenario::Latency;
+use flotilla_sim::scenario::{Latency, Scenario};
 use flotilla_sim::world::World;
 use flotilla_types::{Change, Instant, Key, Mutation, Operation, PlantedFault, Rng, Transaction};
 use std::cell::RefCell;
@@ -15,7 +15,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 /// A round trip and a sync.
-const COMMIT: Duration = Duration::from_millis(2);
+pub(super) const COMMIT: Duration = Duration::from_millis(2);
 const LOAD_TIME: Duration = Duration::from_millis(700);
 const POINT_INTERVAL: Duration = Duration::from_millis(200);
 const SCRIPT: &str = "EVAL return{redis.call('DECR',KEYS[1]),redis.call('INCR',KEYS[2])} 2 <a> <b>";
@@ -165,13 +165,19 @@ async fn set_unrelated_keys(client: Client, tally: Rc<RefCell<Tally>>) {
     tally.borrow_mut().ended_clients += 1;
 }
 
-fn start(seed: u64, hosts: usize, plant: Option<PlantedFault>) -> World {
-    let mut scenario = quiet(hosts, 2 * hosts.max(3) as u32);
-    (scenario.plant, scenario.node.fault) = (plant, plant);
+/// A cluster in which a commit takes [`COMMIT`].
+pub(super) fn timed(hosts: usize, shards: u32) -> Scenario {
+    let mut scenario = quiet(hosts, shards);
     scenario.link = Latency { min_us: 480, max_us: 520 };
     scenario.disk = Latency { min_us: 950, max_us: 1_050 };
     scenario.store = Latency { min_us: 10, max_us: 50 };
     scenario.small_bytes_max = 64 << 10;
+    scenario
+}
+
+fn start(seed: u64, hosts: usize, plant: Option<PlantedFault>) -> World {
+    let mut scenario = timed(hosts, 2 * hosts.max(3) as u32);
+    (scenario.plant, scenario.node.fault) = (plant, plant);
     start_with_executors(seed, scenario)
 }
 

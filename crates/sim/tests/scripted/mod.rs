@@ -31,6 +31,7 @@ mod reused_tickets;
 mod rewrites;
 mod routed_calls;
 mod sentinel;
+mod shared_commits;
 mod sick_hot_key;
 mod sick_nodes;
 mod slow_hosts;
