@@ -88,6 +88,13 @@ pub struct Options {
     /// `compare-sizes`).
     #[arg(long, value_parser = parse_duration)]
     pub sync_time: Option<Duration>,
+    /// Each load runs so long before its first round (`compare-types`, `compare-builds`).
+    #[arg(long, value_parser = parse_duration)]
+    pub warm_up: Option<Duration>,
+    /// Each server process gets this share of one core (`compare-types`, `compare-builds`). Needs
+    /// root.
+    #[arg(long, value_parser = clap::value_parser!(u8).range(1..))]
+    pub cpu_percent: Option<u8>,
     /// The other stores (`compare-types`, `compare-etcd`).
     #[arg(long, value_enum, value_delimiter = ',', action = clap::ArgAction::Set)]
     pub stores: Vec<OtherStore>,

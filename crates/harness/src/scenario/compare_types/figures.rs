@@ -14,7 +14,7 @@ pub(super) const PER_COMMIT: &str = "op per commit";
 pub(super) const SLOWEST_SHARE: &str = "slowest node, %";
 pub(super) const SYNC_MS: &str = "sync ms";
 
-const COUNTERS: [&str; 7] = [
+const COUNTERS: [&str; 9] = [
     "flotilla_calls_total",
     "flotilla_call_runs_total",
     "flotilla_call_commits_total",
@@ -22,6 +22,8 @@ const COUNTERS: [&str; 7] = [
     "flotilla_link_messages_sent_total",
     "flotilla_log_sync_duration_seconds_count",
     "flotilla_log_sync_duration_seconds_sum",
+    "flotilla_call_conflicts_total",
+    "flotilla_call_reservations_total",
 ];
 
 pub(super) type Figures = BTreeMap<String, f64>;
@@ -52,11 +54,13 @@ impl Counters {
     }
 
     pub(super) fn figures_since(&self, earlier: &Counters, operations: f64) -> Figures {
-        let [calls, runs, commits, link_writes, messages, syncs, sync_seconds] =
+        let [calls, runs, commits, link_writes, messages, syncs, sync_seconds, conflicts, reserved] =
             std::array::from_fn(|at| self.0[at] - earlier.0[at]);
         let figures = [
             (RUNS_PER_CALL, runs / calls),
             (PER_COMMIT, operations / commits),
+            ("conflicts per 1,000 op", 1e3 * conflicts / operations),
+            ("reservations per commit", reserved / commits),
             ("link writes/op", link_writes / operations),
             ("messages/op", messages / operations),
             ("syncs/op", syncs / operations),
@@ -79,9 +83,9 @@ mod tests {
 
     #[test]
     fn only_counters_that_changed_give_figures() {
-        let later = Counters([1.0, 1.0, 1.0, 51.0, 1.0, 26.0, 1.5]);
+        let later = Counters([1.0, 1.0, 1.0, 51.0, 1.0, 26.0, 1.5, 1.0, 1.0]);
         let expected = [("link writes/op", 0.5), ("syncs/op", 0.25), (SYNC_MS, 20.0)];
         let expected = Figures::from(expected.map(|(name, value)| (name.to_owned(), value)));
-        assert_eq!(later.figures_since(&Counters([1.0; 7]), 100.0), expected);
+        assert_eq!(later.figures_since(&Counters([1.0; 9]), 100.0), expected);
     }
 }

@@ -124,6 +124,19 @@ pub(super) const LOADS: &[Load] = &[
         targets: HALF,
     },
     Load {
+        name: "multi-two-keys",
+        work: Commands(Data::None, &["MULTI; SET own:######## $value; DECR stock; EXEC"]),
+        targets: &[],
+    },
+    Load {
+        name: "store-and-push",
+        work: Commands(
+            Data::None,
+            &["MULTI; HSET job:???????? data $value; LPUSH jobs ########; EXEC"],
+        ),
+        targets: &[],
+    },
+    Load {
         name: "counter",
         work: Commands(Data::Scripts, &["EVALSHA $increment 1 counter"]),
         targets: USUAL,

@@ -11,6 +11,7 @@ mod loads;
 pub mod sizes;
 mod store;
 
+use crate::cgroup::OwnCgroup;
 use crate::options::{FLOTILLA, Options, RunContext};
 use crate::progress::log;
 use crate::report::Report;
@@ -32,6 +33,9 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
     check_options(options)?;
     ensure!(!options.stores.contains(&OtherStore::Etcd), "--stores etcd: use compare-etcd");
     let loads = options.select(LOADS, |load| load.name)?;
+    // With cgroup v2, this must precede the first server. The quotas must outlive the servers.
+    let cgroup = options.cpu_percent.map(|_| OwnCgroup::find_for_cpu()).transpose()?;
+    let mut quotas = Vec::new();
     let mut stores = Vec::new();
     for other in &options.stores {
         report.figure(other.name(), servers::version(other.program())?);
@@ -39,6 +43,11 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
     }
     for (name, build) in context.builds()? {
         stores.push(Store::start(&name, 1, &build).await?);
+    }
+    if let (Some(cgroup), Some(percent)) = (&cgroup, options.cpu_percent) {
+        for process in stores.iter().flat_map(Store::processes) {
+            quotas.push(cgroup.throttle(process, percent)?);
+        }
     }
 
     let mut by_load = BTreeMap::new();
@@ -69,6 +78,7 @@ async fn take_turns(stores: &mut [Store], load: &Load, rounds: usize) -> anyhow:
     let mut turns = Vec::new();
     for store in stores.iter_mut().filter(|store| takes_part(store, load)) {
         store.prepare(&load.work).await.context(store.name.clone())?;
+        store.warm_up(&load.work).await.context(store.name.clone())?;
         turns.push((store, Vec::new()));
     }
     for _ in 0..rounds {

@@ -165,6 +165,15 @@ impl Store {
         request
     }
 
+    /// Runs a load for the time of `--warm-up`.
+    pub(super) async fn warm_up(&mut self, work: &Work) -> anyhow::Result<()> {
+        let Some(time) = self.context.options.warm_up else { return Ok(()) };
+        let duration = std::mem::replace(&mut self.context.options.duration, time);
+        let result = self.send(work).await;
+        self.context.options.duration = duration;
+        result.map(drop)
+    }
+
     /// Runs a load, and adds its cost to the figures of the clients.
     pub(super) async fn measure(&mut self, work: &Work) -> anyhow::Result<Measurement> {
         let counters = Counters::read(&self.clusters).await?;
