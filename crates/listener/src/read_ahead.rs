@@ -12,12 +12,12 @@ use tokio::io::{AsyncRead, ReadBuf};
 
 /// About what a kernel's buffer holds before the end of a stream without TLS.
 const BYTES_MAX: usize = 256 << 10;
-/// A connection may always have so much, whatever the others use.
-const FREE_BYTES: usize = 512;
+/// It reads so much at a time. The first piece needs no permit.
+const PIECE_BYTES: usize = 512;
 
 pub(crate) struct ReadAhead {
     bytes: VecDeque<u8>,
-    /// For the capacity beyond [`FREE_BYTES`].
+    /// For the capacity beyond [`PIECE_BYTES`].
     permit: Permit,
     has_ended: bool,
     error: Option<io::Error>,
@@ -38,7 +38,7 @@ impl ReadAhead {
         stream: &mut (impl AsyncRead + Unpin),
         cx: &mut Context<'_>,
     ) -> bool {
-        let mut piece = [0; FREE_BYTES];
+        let mut piece = [0; PIECE_BYTES];
         while !self.has_ended && self.make_room() {
             let mut piece = ReadBuf::new(&mut piece);
             let Poll::Ready(result) = Pin::new(&mut *stream).poll_read(cx, &mut piece) else {
@@ -53,12 +53,12 @@ impl ReadAhead {
 
     /// Returns whether one more piece fits. Most clients send nothing, and need no buffer.
     fn make_room(&mut self) -> bool {
-        let needed = self.bytes.len() + FREE_BYTES;
-        if needed <= self.bytes.capacity().max(FREE_BYTES) {
+        let needed = self.bytes.len() + PIECE_BYTES;
+        if needed <= self.bytes.capacity().max(PIECE_BYTES) {
             return true;
         }
         let capacity = needed.next_power_of_two();
-        let fits = capacity <= BYTES_MAX && self.permit.resize(capacity - FREE_BYTES);
+        let fits = capacity <= BYTES_MAX && self.permit.resize(capacity - PIECE_BYTES);
         if fits {
             self.bytes.reserve_exact(capacity - self.bytes.len());
         }
@@ -86,6 +86,7 @@ impl ReadAhead {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use flotilla_types::SMALL_BYTES_MAX;
     use std::task::Waker;
 
     #[test]
@@ -93,17 +94,18 @@ mod tests {
         let cx = &mut Context::from_waker(Waker::noop());
         for (length, pool_bytes, has_ended) in [
             (0, 0, true),
-            (10_000, 0, false),
-            (10_000, 1 << 20, true),
-            (BYTES_MAX - FREE_BYTES, 1 << 20, true),
+            (100_000, 0, false),
+            (100_000, 1 << 20, true),
+            (BYTES_MAX - PIECE_BYTES, 1 << 20, true),
             (BYTES_MAX + 1, 1 << 20, false),
         ] {
             let sent = Vec::from_iter((0..length).map(|at| (at % 251) as u8));
             let mut stream = &sent[..];
             let pool = Pool::new(pool_bytes);
+            let _of_others = pool.charge(1);
             let mut ahead = ReadAhead::new(&pool);
             assert_eq!(ahead.fill(&mut stream, cx), has_ended, "{length} bytes");
-            assert!(pool.used() <= pool_bytes.min(BYTES_MAX));
+            assert!(pool.used() <= pool_bytes.clamp(SMALL_BYTES_MAX, BYTES_MAX));
 
             let mut received = Vec::new();
             while ahead.has_bytes() {
@@ -113,7 +115,7 @@ mod tests {
                 received.extend(buffer.filled());
                 ahead.fill(&mut stream, cx);
             }
-            assert_eq!((received, pool.used()), (sent, 0));
+            assert_eq!((received, pool.used()), (sent, 1));
         }
     }
 }

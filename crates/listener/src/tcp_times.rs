@@ -26,7 +26,8 @@ pub(crate) fn ending_of(stream: &TcpStream, has_unread: bool) -> Option<Ending> 
     }
     // A FIN counts as an acknowledgement, and the alert of TLS as data. A reset leaves no time.
     let close_ms = match info.tcpi_state {
-        ESTABLISHED | CLOSE_WAIT => info.tcpi_last_ack_recv.min(info.tcpi_last_data_recv),
+        ESTABLISHED => info.tcpi_last_data_recv,
+        CLOSE_WAIT => info.tcpi_last_ack_recv.min(info.tcpi_last_data_recv),
         _ => 0,
     };
     let age = |ms: u32| Duration::from_millis(ms.into());

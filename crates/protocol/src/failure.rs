@@ -52,57 +52,40 @@ pub enum FailureReason {
     DatabaseFull,
 }
 
-/// Tells apart failures that have the same reason.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Cause {
-    UnreadReplies,
-    FullLink,
-    /// The reply does not belong to the request.
-    WrongReply,
-    /// The request has not left its node.
-    Unsent,
-    ReplyNotKept,
-    ResultForgotten,
-    ClientLeft,
-    VotesLost,
-    /// Other calls use the memory of the executor.
-    FullExecutor,
-    /// Other replies use the memory for those that shards keep.
-    FullSessions,
-    /// The request has waited in a link. Its node sends it again, unless the client has left.
-    ArrivedLate,
-    /// A try has met other work.
-    KeysInUse,
-    /// A reservation has lost its keys before it was answered.
-    Displaced,
-    /// A call that reads the time must run at the leader of its first key.
-    ReadsTime,
-    /// Its attempt was cancelled, and its node sends no further one.
-    Interrupted,
-    /// A write to a cache has waited in vain.
-    SlowedCache,
+flotilla_types::listed_enum! {
+    /// Tells apart failures that have the same reason.
+    pub enum Cause {
+        UnreadReplies,
+        FullLink,
+        /// The reply does not belong to the request.
+        WrongReply,
+        /// The request has not left its node.
+        Unsent,
+        ReplyNotKept,
+        ResultForgotten,
+        ClientLeft,
+        VotesLost,
+        /// Other calls use the memory of the executor.
+        FullExecutor,
+        /// Other replies use the memory for those that shards keep.
+        FullSessions,
+        /// The request has waited in a link, or the leader has lost its sender. That node sends it
+        /// again, unless the client has left.
+        ArrivedLate,
+        /// A try has met other work.
+        KeysInUse,
+        /// A reservation has lost its keys before it was answered.
+        Displaced,
+        /// A call that reads the time must run at the leader of its first key.
+        ReadsTime,
+        /// Its attempt was cancelled, and its node sends no further one.
+        Interrupted,
+        /// A write to a cache has waited in vain.
+        SlowedCache,
+    }
 }
 
 impl Cause {
-    const ALL: [Cause; 16] = [
-        Cause::UnreadReplies,
-        Cause::FullLink,
-        Cause::WrongReply,
-        Cause::Unsent,
-        Cause::ReplyNotKept,
-        Cause::ResultForgotten,
-        Cause::ClientLeft,
-        Cause::VotesLost,
-        Cause::FullExecutor,
-        Cause::FullSessions,
-        Cause::ArrivedLate,
-        Cause::KeysInUse,
-        Cause::Displaced,
-        Cause::ReadsTime,
-        Cause::Interrupted,
-        Cause::SlowedCache,
-    ];
-
     /// Between nodes, only this text carries the cause. So it is part of the link format
     /// (docs/internals/formats.md, "Causes of failures").
     fn detail(self) -> &'static str {

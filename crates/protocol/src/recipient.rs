@@ -44,7 +44,7 @@ pub struct Presence {
 /// if the node has looked late.
 #[derive(Clone, Copy, Debug)]
 pub struct Ending {
-    /// The time since the close.
+    /// The time since the close, or since a later acknowledgement of a reply.
     pub close_age: Duration,
     /// The time since the last bytes arrived. With TLS, these may be the close itself.
     pub input_age: Duration,
@@ -76,6 +76,12 @@ pub enum Recipient {
 }
 
 impl Presence {
+    /// For a client of another node, whose request has just arrived here.
+    pub fn of_remote(now: Instant) -> Presence {
+        let nanos = || AtomicU64::new(now.as_nanos());
+        Presence { state: AtomicU8::default(), input_nanos: nanos(), arrival_nanos: nanos() }
+    }
+
     pub fn state(&self) -> ClientState {
         use ClientState::{Closed, GaveUp, Left, Open, Stalled};
         [Open, Closed, Stalled, GaveUp, Left][usize::from(self.state.load(Acquire))]
@@ -123,13 +129,14 @@ impl Presence {
         let latest = read_at.min(input_at);
         let mut earliest = latest.saturating_sub(TRUSTED_TIME);
         if output_at <= latest + KERNEL_TICK {
-            earliest = output_at.clamp(earliest, latest);
+            earliest = earliest.max(output_at.min(latest).saturating_sub(KERNEL_TICK));
         }
         self.arrival_nanos.store(earliest.as_nanos(), Relaxed);
 
+        // A client that gets replies does not wait. Its acknowledgements also hide an older close.
         let last_request_at = if ending.has_unread { input_at } else { latest };
-        let has_waited =
-            closed_at >= last_request_at + TRUSTED_TIME || closed_at >= read_at + SENDING_TIME_MAX;
+        let has_waited = closed_at >= last_request_at.max(output_at) + TRUSTED_TIME
+            || closed_at >= read_at.max(output_at) + SENDING_TIME_MAX;
         self.advance_to(if has_waited { ClientState::GaveUp } else { ClientState::Closed });
     }
 }
@@ -172,14 +179,14 @@ impl Recipient {
     }
 
     /// Whether one of its clients must get nothing more from its request.
-    pub fn has_left(&self) -> bool {
-        let mut has_left = false;
+    pub fn must_end(&self) -> bool {
+        let mut must_end = false;
         self.for_each(&mut |presence, trusted_until| {
             let state = presence.state();
-            has_left |= state == ClientState::Left;
-            has_left |= state == ClientState::Stalled && trusted_until.is_some();
+            must_end |= state == ClientState::Left;
+            must_end |= state == ClientState::Stalled && trusted_until.is_some();
         });
-        has_left
+        must_end
     }
 }
 
@@ -213,12 +220,18 @@ mod tests {
     #[test]
     fn times_of_the_kernel_hold_although_the_node_looks_late() {
         // A new connection, and one from a pool, send and close.
-        assert_eq!(close(5_000, 9_000, 5_000, 5_000, false), (Closed, 5_000));
+        assert_eq!(close(5_000, 9_000, 5_000, 5_000, false), (Closed, 4_990));
         assert_eq!(close(1_000, 5_000, 5_000, 5_001, false), (Closed, 4_900));
         // A client waits for a second, while the node is paused.
         assert_eq!(close(1_000, 9_000, 5_000, 6_000, false), (GaveUp, 4_900));
         // The same with TLS, after the node has read the request and answered an earlier one.
         assert_eq!(close(5_050, 5_000, 6_000, 6_000, false), (GaveUp, 4_900));
+    }
+
+    #[test]
+    fn client_that_reads_its_replies_late_has_not_given_up() {
+        assert_eq!(close(9_990, 5_000, 5_000, 9_995, true).0, Closed);
+        assert_eq!(close(9_990, 9_999, 5_000, 9_995, false).0, Closed);
     }
 
     #[test]

@@ -139,7 +139,7 @@ impl Scheduler {
         local_store: &dyn LocalStore,
     ) -> Option<Box<PendingCall>> {
         call.update_reader();
-        if call.has_lost_client() {
+        if call.must_end() {
             self.answer(call, Err(Failure::client_left()));
         } else if call.is_late(self.host.now()) {
             self.answer_late(call);

@@ -16,8 +16,8 @@ impl PendingCall {
         self.recipient.as_ref().map_or(ClientState::Open, Recipient::state)
     }
 
-    pub(super) fn has_lost_client(&self) -> bool {
-        self.recipient.as_ref().is_some_and(Recipient::has_left)
+    pub(super) fn must_end(&self) -> bool {
+        self.recipient.as_ref().is_some_and(Recipient::must_end)
     }
 
     pub(super) fn has_reader(&self) -> bool {

@@ -509,8 +509,8 @@ impl Coordinator {
                 cx.note_held_up();
                 parked.client.waiter.note_shard_failed(cx);
             }
-            if parked.client.waiter.dismiss_if_abandoned(cx) {
-                parked.client.fail(Failure::client_left(), turn);
+            if let Some(failure) = parked.client.waiter.end_if_abandoned(cx) {
+                parked.client.fail(failure, turn);
             } else if parked.client.waiter.expires <= now + RETRY_PAUSE {
                 parked.client.fail(parked.failure, turn);
             } else if parked.not_before <= now {

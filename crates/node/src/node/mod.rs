@@ -203,9 +203,9 @@ impl Node {
                     may_write,
                     ..Waiter::new(ReplyTo::Local(reply_id), expires)
                 };
-                if waiter.is_paused(cx) && request.is_write() {
+                if waiter.must_be_held(cx) && request.is_write() {
                     let latest_start = now.instant + (expires - now.instant) / 2;
-                    self.held.push(HeldRequest { latest_start, waiter, request });
+                    self.held.push(HeldRequest { latest_start, is_new: true, waiter, request });
                 } else {
                     self.handle_request(waiter, request);
                 }

@@ -15,6 +15,8 @@ use std::time::Duration;
 /// A request that waits for the end of a pause or for a migration.
 pub(super) struct HeldRequest {
     pub(super) latest_start: Instant,
+    /// Whether it has not been sent yet.
+    pub(super) is_new: bool,
     pub(super) waiter: Waiter,
     pub(super) request: Request,
 }
@@ -107,12 +109,15 @@ impl Node {
 
     pub(super) fn release_held(&mut self) {
         let is_due = |held: &mut HeldRequest| {
-            !held.waiter.is_paused(&self.cx) || held.latest_start <= self.cx.now.instant
+            !held.waiter.must_be_held(&self.cx) || held.latest_start <= self.cx.now.instant
         };
         let due: Vec<_> = self.held.extract_if(.., is_due).collect();
-        for HeldRequest { waiter, request, .. } in due {
+        for HeldRequest { mut waiter, request, is_new, .. } in due {
             // A process that pauses again and again must not hold it once more.
-            self.handle_request(Waiter { began: self.cx.now.instant, ..waiter }, request);
+            if is_new {
+                waiter.began = self.cx.now.instant;
+            }
+            self.handle_request(waiter, request);
             self.deliver();
         }
     }
@@ -142,7 +147,12 @@ impl Node {
         {
             self.handle_request(waiter, request);
         } else {
-            self.held.push(HeldRequest { latest_start: cx.now.instant, waiter, request });
+            self.held.push(HeldRequest {
+                latest_start: cx.now.instant,
+                is_new: false,
+                waiter,
+                request,
+            });
         }
     }
 }

@@ -60,8 +60,8 @@ impl Calls {
         cx: &Context,
         turn: &mut Turn,
     ) {
-        if waiter.dismiss_if_abandoned(cx) {
-            return turn.answer(waiter.to, Reply::Failed(Failure::client_left()));
+        if let Some(failure) = waiter.end_if_abandoned(cx) {
+            return turn.answer(waiter.to, Reply::Failed(failure));
         }
         self.begin(None, waiter, call, cx, turn);
     }
@@ -79,8 +79,8 @@ impl Calls {
             Ok(reply) => !is_done(reply),
             Err(failure) => failure.outcome == Outcome::NotApplied,
         };
-        if has_no_effect && waiter.dismiss_if_abandoned(cx) {
-            reply = Err(waiter.dismissal(cx));
+        if has_no_effect && let Some(failure) = waiter.end_if_abandoned(cx) {
+            reply = Err(failure);
         }
         turn.answer(waiter.to, reply.map_or_else(Reply::Failed, Reply::Called));
     }
@@ -97,6 +97,8 @@ impl Calls {
             now >= deposed_at + FORMER_LEADER_TIME
         };
         for (_, call) in self.running.extract_if(.., |_, call| is_over(call)) {
+            // This node would no longer notice the loss of the sender.
+            call.waiter.end_if_remote();
             turn.answer(call.waiter.to, Reply::Failed(Failure::leader_changed()));
         }
     }
@@ -109,7 +111,9 @@ impl Calls {
         self.running.retain(|_, Running { waiter, .. }| {
             // No session ends a call without a key. Once it is dismissed, no commit of it begins.
             let is_dismissed = || {
-                waiter.ticket.is_none() && waiter.has_given_up() && waiter.dismiss_if_abandoned(cx)
+                waiter.ticket.is_none()
+                    && waiter.has_given_up()
+                    && waiter.end_if_abandoned(cx).is_some()
             };
             let unknown = || Failure::client_left().with_outcome(Outcome::Unknown);
             let answer = early_answer(waiter, cx).or_else(|| is_dismissed().then(unknown));

@@ -172,10 +172,10 @@ impl Router {
         if waiter.ticket.is_some_and(|ticket| ticket.group != group) && !waiter.terms.is_guest() {
             return turn.moved(waiter, request, 0);
         }
-        if waiter.dismiss_if_abandoned(cx) {
-            return unanswered::refuse(&waiter, &request, waiter.dismissal(cx), turn);
+        if let Some(failure) = waiter.end_if_abandoned(cx) {
+            return unanswered::refuse(&waiter, &request, failure, turn);
         }
-        if let Some(end) = waiter.paused_until(cx) {
+        if let Some(end) = waiter.held_after_wake_until(cx) {
             return self.park(group, waiter, request, end, cx);
         }
         // One lookup for all the steps below.
@@ -361,7 +361,7 @@ impl Router {
                 if failure.cause() == Some(Cause::ArrivedLate) && !waiter.is_of_peer() =>
             {
                 if is_departure_reported || cx.now.instant >= sent_at + PAUSE_MIN {
-                    waiter.dismiss_if_closed();
+                    waiter.end_if_closed();
                 }
                 // The departure of one client is no fault for the others.
                 if !is_departure_reported {
@@ -395,9 +395,9 @@ impl Router {
                 } else if let ReplyTo::Peer { node, id } = waiter.to {
                     let reply = match reply {
                         Reply::Failed(Failure { outcome: Outcome::NotApplied, .. })
-                            if waiter.dismiss_if_abandoned(cx) =>
+                            if let Some(failure) = waiter.end_if_abandoned(cx) =>
                         {
-                            Reply::Failed(waiter.dismissal(cx))
+                            Reply::Failed(failure)
                         }
                         reply => reply,
                     };
@@ -493,11 +493,8 @@ impl Router {
 fn waiter_of(from: NodeId, forward: &Forward, now: Instant) -> Waiter {
     let expires = now + Duration::from_millis(forward.expires_in_ms.into());
     // Only a call can wait here for long. Its node reports if the client gives up.
-    let recipient = forward.request.call().map(|_| {
-        let presence = Presence::default();
-        presence.note_input(now);
-        Recipient::Client(presence.into())
-    });
+    let recipient =
+        forward.request.call().map(|_| Recipient::Client(Presence::of_remote(now).into()));
     Waiter {
         began: now,
         ticket: forward.ticket,

@@ -15,7 +15,7 @@ pub(super) fn early_answer(waiter: &Waiter, cx: &Context) -> Option<Failure> {
         // At format level 2, an unknown outcome makes a connection cancel its call by the receipt.
         return waiter.is_abandoned(cx).then(Failure::leader_changed);
     }
-    (!waiter.may_write && waiter.dismiss_if_abandoned(cx)).then(Failure::client_left)
+    if waiter.may_write { None } else { waiter.end_if_abandoned(cx) }
 }
 
 impl Router {
@@ -50,14 +50,13 @@ impl Router {
         self.calls.waiters().chain(sent.map(|sent| &sent.waiter))
     }
 
-    /// The executor then begins no commit for these calls, and repeats none.
-    pub(super) fn dismiss_work_of_lost_nodes(&self, cx: &Context) {
+    pub(super) fn end_work_of_lost_nodes(&self, cx: &Context) {
         for waiter in self.waiters().filter(|waiter| waiter.has_lost_sender(cx)) {
-            waiter.dismiss_if_abandoned(cx);
+            waiter.end_if_remote();
         }
     }
 
-    pub(super) fn dismiss_at_failed_shards(&self, local: Local, cx: &Context) {
+    pub(super) fn end_closed_at_failed_shards(&self, local: Local, cx: &Context) {
         if !cx.peers.sees_fault(cx.now.instant) {
             return;
         }

@@ -343,8 +343,9 @@ impl Router {
 
     /// Answers scans whose time ran out, or whose client has left.
     pub(super) fn expire_scans(&mut self, local: Local, cx: &Context, turn: &mut Turn) {
-        let is_over =
-            |waiter: &Waiter| waiter.expires <= cx.now.instant || waiter.dismiss_if_abandoned(cx);
+        let is_over = |waiter: &Waiter| {
+            waiter.expires <= cx.now.instant || waiter.end_if_abandoned(cx).is_some()
+        };
         for number in self.scans.numbers_of(|scan| is_over(&scan.waiter)) {
             let failure = self.scans.timeout_of(number, cx);
             self.scans.finish(number, |_, _| Reply::Failed(failure), turn);

@@ -38,7 +38,7 @@ impl Router {
             );
             self.stop_waiting(*sent, Failure::unknown(FailureReason::Timeout, detail), cx, turn);
         }
-        self.dismiss_work_of_lost_nodes(cx);
+        self.end_work_of_lost_nodes(cx);
         self.hints.retain(|_, hint| *hint != node);
         self.scans.handle_link_down(node);
         self.relayed_scans.expire(cx, turn);
@@ -109,8 +109,8 @@ impl Router {
         self.expire(cx, turn);
         self.leave_former_leaders(local, cx, turn);
         self.calls.give_up_deposed(local, cx.now.instant, turn);
-        self.dismiss_work_of_lost_nodes(cx);
-        self.dismiss_at_failed_shards(local, cx);
+        self.end_work_of_lost_nodes(cx);
+        self.end_closed_at_failed_shards(local, cx);
         self.give_up_abandoned(cx, turn);
         self.inquire(local, cx, turn);
         self.expire_scans(local, cx, turn);
@@ -143,7 +143,7 @@ impl Router {
             for late in parked.extract_if(.., is_over) {
                 refuse(&late.waiter, &late.request, Failure::no_leader(*group), turn);
             }
-            for left in parked.extract_if(.., |one| one.waiter.dismiss_if_abandoned(cx)) {
+            for left in parked.extract_if(.., |one| one.waiter.end_if_abandoned(cx).is_some()) {
                 refuse(&left.waiter, &left.request, Failure::client_left(), turn);
             }
         }

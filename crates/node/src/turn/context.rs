@@ -83,7 +83,7 @@ impl Context {
 
     /// In a process that has just woken: the time by which its connections have looked at their
     /// sockets again.
-    pub(crate) fn sockets_seen_at(&self) -> Option<Instant> {
+    pub(crate) fn awaits_sockets_until(&self) -> Option<Instant> {
         self.woke_at().map(|at| at + TRUSTED_TIME).filter(|at| self.now.instant < *at)
     }
 

@@ -6,7 +6,7 @@
 //!
 //! | The client | Its request ends if |
 //! |---|---|
-//! | has closed its side at once | that request has met a pause, or a shard that has failed |
+//! | has closed its side at once | it has itself met a pause, a failed shard or a stalled link |
 //! | has waited, and then closed its side | also if anything has failed or was held up meanwhile |
 //! | is at another node | that node is lost, so that it could not report a departure |
 
@@ -21,7 +21,7 @@ use flotilla_types::{Feature, Instant, WriteTicket, planted_bug};
 #[derive(Clone, Debug)]
 pub(crate) struct Waiter {
     pub(crate) to: ReplyTo,
-    /// When this node got the request of a client or of another node.
+    /// When this node got the request, or began it after holding it back.
     pub(crate) began: Instant,
     pub(crate) expires: Instant,
     /// Set if a session waits for a write, on this node or another.
@@ -63,15 +63,15 @@ impl Waiter {
     }
 
     /// Whether a new write must wait: for a backup, or for news of its client.
-    pub(crate) fn is_paused(&self, cx: &Context) -> bool {
-        cx.is_paused() || (self.recipient.is_some() && cx.sockets_seen_at().is_some())
+    pub(crate) fn must_be_held(&self, cx: &Context) -> bool {
+        cx.is_paused() || (self.recipient.is_some() && cx.awaits_sockets_until().is_some())
     }
 
-    /// The same for a write that is older than the last pause of this process. A refusal of it may
-    /// have arrived meanwhile, and the node may read that before the close of its client.
-    pub(crate) fn paused_until(&self, cx: &Context) -> Option<Instant> {
+    /// Until when a write from before the last pause of this process waits for such news. The node
+    /// may read a refusal of it before its connection sees the close.
+    pub(crate) fn held_after_wake_until(&self, cx: &Context) -> Option<Instant> {
         let is_older = self.began < cx.awake_since && self.may_write && self.recipient.is_some();
-        if is_older && !self.is_of_peer() { cx.sockets_seen_at() } else { None }
+        if is_older && !self.is_of_peer() { cx.awaits_sockets_until() } else { None }
     }
 
     pub(crate) fn has_closed_side(&self) -> bool {
@@ -87,17 +87,22 @@ impl Waiter {
         self.find_departed(cx, |_, _| {})
     }
 
-    /// Like [`Waiter::is_abandoned`], for a caller that then refuses the request. The later
-    /// requests of that client are refused too, so that none runs without its predecessor.
-    pub(crate) fn dismiss_if_abandoned(&self, cx: &Context) -> bool {
-        self.find_departed(cx, Presence::advance_to)
+    /// Returns the refusal of an abandoned request that has had no effect. The later requests of
+    /// its client are refused too, so that none runs without its predecessor.
+    pub(crate) fn end_if_abandoned(&self, cx: &Context) -> Option<Failure> {
+        if !self.find_departed(cx, Presence::advance_to) {
+            return None;
+        }
+        // Only the client's own node knows whether it still waits.
+        let sender_decides = self.is_of_peer() && cx.control.allows(Feature::Departures);
+        Some(if sender_decides { Failure::arrived_late() } else { Failure::client_left() })
     }
 
-    /// The answer to a dismissed request that has had no effect. Only the client's own node knows
-    /// whether it still waits, so that node gets a refusal after which it decides anew.
-    pub(crate) fn dismissal(&self, cx: &Context) -> Failure {
-        let is_returned = self.is_of_peer() && cx.control.allows(Feature::Departures);
-        if is_returned { Failure::arrived_late() } else { Failure::client_left() }
+    /// The executor begins no commit for this call of another node, and repeats none.
+    pub(crate) fn end_if_remote(&self) {
+        if let (ReplyTo::Peer { .. }, Some(recipient)) = (self.to, &self.recipient) {
+            recipient.for_each(&mut |client, _| client.advance_to(ClientState::Left));
+        }
     }
 
     /// Whether this is the write of another node, which could no longer end it.
@@ -114,12 +119,12 @@ impl Waiter {
     pub(crate) fn note_shard_failed(&self, cx: &Context) {
         if cx.peers.sees_fault(cx.now.instant) && cx.now.instant >= self.began + TRUSTED_TIME {
             planted_bug!(cx, AbandonedWriteSent, return);
-            self.dismiss_if_closed();
+            self.end_if_closed();
         }
     }
 
     /// The request itself has met a fault.
-    pub(crate) fn dismiss_if_closed(&self) {
+    pub(crate) fn end_if_closed(&self) {
         let Some(recipient) = &self.recipient else { return };
         recipient.for_each(&mut |client, _| {
             if client.is_closed() {

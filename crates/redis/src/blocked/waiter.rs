@@ -8,7 +8,7 @@ use crate::script_cache::CallScripts;
 use bytes::Bytes;
 use flotilla_api::redis::{OUTCOME_UNKNOWN, Value};
 use flotilla_commands::stream::{StreamRead, last_id};
-use flotilla_commands::{Awaited, Blocking, CallReply, CallRequest, Invocation};
+use flotilla_commands::{Awaited, Blocking, CallReply, CallRequest, ErrorKind, Invocation};
 use flotilla_executor::call;
 use flotilla_gateway::{Gateway, requests};
 use flotilla_protocol::request::{Failure, FailureReason};
@@ -79,8 +79,7 @@ impl<'a> Waiter<'a> {
             && keys.len() > 1
             && self.command.awaited.is_element()
             && let Ok(CallReply::Done(answer)) = &result
-            && let Some(Value::Error(text)) = answer.values.first()
-            && text.starts_with("WRONGTYPE")
+            && answer.values.first().and_then(ErrorKind::of) == Some(ErrorKind::WrongType)
         {
             self.blocked.lock().narrow_try(self.id, at);
             result = self.send(&[at], session).await;

@@ -61,9 +61,7 @@ async fn send_with_scripts(
         return Ok(Vec::new());
     }
     let reply = match send(request, origin, space_max, scripts, session).await {
-        Err(failure)
-            if failure.cause() == Some(Cause::ClientLeft) && !session.presence.is_cut_short() =>
-        {
+        Err(failure) if ends_only_pop(&failure, space_max, session) => {
             return Err(BatchError::Postponed);
         }
         result => result?,
@@ -166,19 +164,22 @@ pub(crate) async fn send(
     }
     // A blocked command uses its request again.
     (request.route, request.hints, request.was_held_up) = Default::default();
-    if result.as_ref().is_err_and(|failure| ends_connection(failure, space_max, session)) {
+    if let Err(failure) = &result
+        && failure.cause() == Some(Cause::ClientLeft)
+        && !ends_only_pop(failure, space_max, session)
+    {
         presence.cut_short();
     }
     result
 }
 
-/// The writes before a pop must not be dropped with it. A pipeline, which gives each of its calls
-/// a `space_max`, runs them again without it.
-fn ends_connection(failure: &Failure, space_max: Option<usize>, session: &Session<'_>) -> bool {
-    let can_divide = space_max.is_some()
+/// Whether the writes before a pop can run again without it. Only the lane of a pipeline, which
+/// has a `space_max`, can divide its call.
+fn ends_only_pop(failure: &Failure, space_max: Option<usize>, session: &Session<'_>) -> bool {
+    failure.cause() == Some(Cause::ClientLeft)
         && failure.outcome == Outcome::NotApplied
-        && session.presence.has_lost_only_reader();
-    failure.cause() == Some(Cause::ClientLeft) && !can_divide
+        && space_max.is_some()
+        && session.presence.has_lost_only_reader()
 }
 
 async fn send_read(request: &CallRequest, session: &Session<'_>) -> Result<CallReply, Failure> {

@@ -105,7 +105,7 @@ fn first_form(work: &Work) -> Form {
         (Source::LargeCommand, _)
         | (Source::LoneCommand | Source::LoneMulti, Content::SetIfAbsent) => Form::FullTransaction,
         (Source::LoneMulti, Content::Plans) if !work.is_small() => Form::FullTransaction,
-        _ if work.needs_call() => call_of(work),
+        _ if work.needs_call() => choose_call(work),
         _ => first_form_of_plans(work),
     }
 }
@@ -118,11 +118,11 @@ fn first_form_of_plans(work: &Work) -> Form {
     }
     // A call that only reads chooses by itself where it runs.
     if limit_before_call.is_some() && !work.writes {
-        return call_of(work);
+        return choose_call(work);
     }
     let may_share_commit = work.writes && (work.is_joined || work.is_small());
     if may_share_commit && work.has_home && (work.spans_shards || work.has_transaction) {
-        return call_of(work);
+        return choose_call(work);
     }
     let is_try = if work.writes {
         may_share_commit && work.spans_shards && work.allows(Feature::Ages)
@@ -147,7 +147,7 @@ fn form_after(form: Form, error: &BatchError, work: &Work) -> Form {
         }
         // As a call, a write can share a commit with its rivals.
         Form::Transaction { is_try: true, .. } if error.has_met_busy_keys() => {
-            match call_of(work) {
+            match choose_call(work) {
                 Form::Call { has_units, .. } if work.writes => {
                     Form::Call { has_lost: true, has_units }
                 }
@@ -155,7 +155,7 @@ fn form_after(form: Form, error: &BatchError, work: &Work) -> Form {
             }
         }
         Form::Transaction { value_bytes_max: Some(_), .. } if error.is_too_large() => {
-            if work.limit_before_call().is_some() { call_of(work) } else { Form::Divide }
+            if work.limit_before_call().is_some() { choose_call(work) } else { Form::Divide }
         }
         // A `MULTI` cannot be divided. As one unit, it needs the least.
         Form::Call { has_units: true, .. }
@@ -181,7 +181,7 @@ fn form_after(form: Form, error: &BatchError, work: &Work) -> Form {
 }
 
 /// A call, or [`Form::Divide`] if the format level has none that suits the work.
-fn call_of(work: &Work) -> Form {
+fn choose_call(work: &Work) -> Form {
     let allows_units = work.allows(Feature::JoinedCalls);
     // Without units, changes are lost to watches. Only the promised order is worth that.
     if work.writes && work.is_joined && !allows_units {

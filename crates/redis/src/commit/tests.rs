@@ -232,7 +232,7 @@ fn errors() -> Vec<BatchError> {
         let BatchError::Failed(failure) = error else { unreachable!("these are failures") };
         errors.push(failure.with_outcome(Outcome::Unknown).into());
     }
-    errors.extend([refused(), BatchError::WatchFailed]);
+    errors.extend([refused(), BatchError::WatchFailed, BatchError::Postponed]);
     errors
 }
 

@@ -532,6 +532,11 @@ fn pop_that_was_held_up_long_ago_stops_no_write_when_it_wakes() {
 fn waiting_scripts_of_closed_sides_keep_their_place_and_take_nothing() {
     for (command, length) in [("'RPOP',KEYS[1]", 2), ("'RPUSH',KEYS[1],1", 5)] {
         let mut world = start(3, None);
+        // A pause that is long over changes nothing.
+        for host in 0..3 {
+            world.hosts[host].paused_until = world.now + seconds(1);
+            run_for(&mut world, seconds(12));
+        }
         for host in &mut world.hosts {
             host.sickness.syncs = Duration::from_millis(400);
         }

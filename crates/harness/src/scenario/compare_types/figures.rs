@@ -54,7 +54,7 @@ impl Counters {
     }
 
     pub(super) fn figures_since(&self, earlier: &Counters, operations: f64) -> Figures {
-        let [calls, runs, commits, link_writes, messages, syncs, sync_seconds, conflicts, reserved] =
+        let [calls, runs, commits, link_writes, messages, syncs, sync_time, conflicts, reserved] =
             std::array::from_fn(|at| self.0[at] - earlier.0[at]);
         let figures = [
             (RUNS_PER_CALL, runs / calls),
@@ -64,7 +64,7 @@ impl Counters {
             ("link writes/op", link_writes / operations),
             ("messages/op", messages / operations),
             ("syncs/op", syncs / operations),
-            (SYNC_MS, 1e3 * sync_seconds / syncs),
+            (SYNC_MS, 1e3 * sync_time / syncs),
         ];
         // A counter that did not change gives zero, or a division by zero.
         let counted = figures.into_iter().filter(|(_, value)| value.is_normal());

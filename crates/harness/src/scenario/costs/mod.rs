@@ -27,6 +27,10 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
     ensure!(options.rounds > 0, "--rounds must be at least 1");
     ensure!(options.only.is_empty(), "--only: each load runs on the state that the others leave");
     ensure!(options.other.is_empty(), "--other: use --previous");
+    ensure!(
+        !options.update || processors() == Processors::Alike,
+        "--update needs x86-64 with AVX2"
+    );
     let mut builds = Vec::new();
     for (name, build) in context.builds()? {
         builds.push(count(&name, &build).await?);
@@ -35,7 +39,6 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
     let text = table::format(&rows);
     report.figure("costs", format!("\n{text}"));
     if options.update {
-        ensure!(processors() == Processors::Alike, "--update needs x86-64 with AVX2");
         fs::write(GOLDEN_FILE, text).with_context(|| format!("writing {GOLDEN_FILE}"))
     } else if let [costs, previous] = &builds[..] {
         compare_builds(costs, previous, options.rounds, report);

@@ -174,7 +174,6 @@ impl Sessions {
             Moved(released) => turn.moved(write.client, write.request, released),
             _ if is_temporary && may_wait => {
                 cx.note_held_up();
-                write.client.note_shard_failed(cx);
                 write.refusals += 1;
                 self.paused.push((next_try, write));
             }
@@ -214,8 +213,8 @@ impl Sessions {
     }
 
     fn send_again(&mut self, write: Box<Write>, cx: &Context, turn: &mut Turn) {
-        if write.client.dismiss_if_abandoned(cx) {
-            return turn.answer(write.client.to, Reply::Failed(Failure::client_left()));
+        if let Some(failure) = write.client.end_if_abandoned(cx) {
+            return turn.answer(write.client.to, Reply::Failed(failure));
         }
         // The connection of a guest sends it again, without its home.
         if write.client.terms.is_guest()

@@ -351,9 +351,9 @@ impl WaitingRequests {
         turn: &mut Turn,
     ) -> Verdict {
         if let Waiting::Request(waiter, _) = &entry.waiting
-            && waiter.dismiss_if_abandoned(cx)
+            && let Some(failure) = waiter.end_if_abandoned(cx)
         {
-            return Verdict::Refuse(waiter.dismissal(cx));
+            return Verdict::Refuse(failure);
         }
         if let Waiting::Request(waiter, ShardRequest::Reserve(_)) = &entry.waiting
             && let ReplyTo::Peer { node, .. } = &waiter.to
