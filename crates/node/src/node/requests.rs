@@ -141,6 +141,7 @@ impl Node {
         {
             self.handle_request(waiter, request);
         } else {
+            waiter.has_missed_slots = true;
             self.held.push(HeldRequest { latest_start: cx.now.instant, waiter, request });
         }
     }

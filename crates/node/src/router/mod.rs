@@ -180,7 +180,7 @@ impl Router {
         let local: Local = &|_| found;
         let replica = found.unwrap_or_default();
         let may_serve = replica.is_leader && !replica.is_transferring;
-        if let Request::GetStale { .. } = &request {
+        if matches!(request, Request::GetStale { .. }) && !waiter.has_missed_slots {
             if replica.may_serve_stale {
                 return serve(group, waiter, request, turn);
             }

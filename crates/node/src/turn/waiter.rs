@@ -29,6 +29,8 @@ pub(crate) struct Waiter {
     pub(crate) may_write: bool,
     /// A leader has had the request, and has not answered it.
     pub(crate) was_interrupted: bool,
+    /// A replica lacked its slots. If that one is cut off from its leader, it may never get them.
+    pub(crate) has_missed_slots: bool,
     /// How often the request has arrived too late at another node.
     pub(crate) late_arrivals: u8,
 }
@@ -43,6 +45,7 @@ impl Waiter {
             recipient: None,
             may_write: false,
             was_interrupted: false,
+            has_missed_slots: false,
             late_arrivals: 0,
         }
     }

@@ -1,8 +1,14 @@
-//! The lag that a stale read reports.
+//! Stale reads at a replica that is behind.
 
+use super::driver::{key_in, quiet, run_for, start};
 use super::{GROUP, leader, request, seconds, three_voters};
+use flotilla_control::Stage;
+use flotilla_protocol::admin::AdminAction;
+use flotilla_protocol::keyspace::even_range;
 use flotilla_protocol::request::{Reply, Request};
-use flotilla_types::{Key, Mutation, MutationResult};
+use flotilla_sim::verdict::desired;
+use flotilla_types::{GroupId, Key, Mutation, MutationResult};
+use std::time::Duration;
 
 #[test]
 fn replica_without_new_entries_reports_its_lag() {
@@ -35,4 +41,22 @@ fn replica_without_new_entries_reports_its_lag() {
     world.isolated = None;
     world.run_until(world.now + seconds(5));
     assert!(lag(&mut world) <= 300, "it has the write now");
+}
+
+#[test]
+fn replica_that_has_missed_its_new_slots_leaves_the_read_to_its_leader() {
+    let mut world = start(quiet(3, 1));
+    let behind = (leader(&world, GROUP).expect("a leader") + 1) % 3;
+    world.request_as_operator(AdminAction::Split { shard: 0, slot: None });
+    let is_copying = (0..10_000).any(|_| {
+        run_for(&mut world, Duration::from_micros(500));
+        let (control, _) = desired(&world).expect("a control leader");
+        control.layout.migrations.iter().any(|record| record.stage == Stage::Copying)
+    });
+    assert!(is_copying);
+    world.isolated = Some((GroupId(2), behind));
+    run_for(&mut world, seconds(5));
+    let read = Request::GetStale { key: key_in(even_range(1, 2)) };
+    let reply = request(&mut world, behind, read, seconds(5));
+    assert!(matches!(reply, Some(Reply::Stale { .. })), "{reply:?}");
 }
