@@ -63,7 +63,7 @@ pub struct Settings {
     /// This node's share of replicas relative to other nodes [default: 100].
     #[arg(long, value_name = "NUMBER", env = "FLOTILLA_WEIGHT", help_heading = CLUSTER)]
     pub weight: Option<u32>,
-    /// Number of shards of a new cluster, and its minimum [default: 6].
+    /// Shards of a new cluster, and its minimum; later, use `cluster set-shards` [default: 6].
     #[arg(long, env = "FLOTILLA_SHARDS", help_heading = CLUSTER)]
     pub shards: Option<u32>,
     /// Replicas of each shard of a new cluster; later, use `cluster set-replicas` [default: 3].

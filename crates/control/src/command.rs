@@ -174,6 +174,10 @@ pub enum ControlCommand {
     SetReplicas {
         count: NonZeroU32,
     },
+    /// Needs `Feature::ShardSetting`.
+    SetShards {
+        minimum: NonZeroU32,
+    },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -14,6 +14,8 @@ const FORMAT_WITH_UNSURE: u8 = 3;
 const FORMAT_WITH_EXTRAS: u8 = 4;
 /// The same, and then its fields of format level 4.
 const FORMAT_WITH_LEVEL_4: u8 = 5;
+/// The same, and then its `ShardSetting`. From format level 6.
+const FORMAT_WITH_SHARD_SETTING: u8 = 6;
 
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Inventory {
@@ -58,6 +60,11 @@ impl Inventory {
     pub fn encode(&self) -> Bytes {
         let unsure = self.replicas.iter().filter(|replica| replica.is_unsure);
         let unsure: Vec<ReplicaKey> = unsure.map(|replica| replica.key).collect();
+        if let Some(setting) = self.control.shard_setting {
+            let extras = self.control.extras().unwrap_or_default();
+            let parts = (self, unsure, extras, self.control.level_4().unwrap_or_default(), setting);
+            return encode_with_format(FORMAT_WITH_SHARD_SETTING, &parts);
+        }
         if let Some(level_4) = self.control.level_4() {
             let parts = (self, unsure, self.control.extras().unwrap_or_default(), level_4);
             return encode_with_format(FORMAT_WITH_LEVEL_4, &parts);
@@ -73,6 +80,13 @@ impl Inventory {
 
     pub fn decode(bytes: Bytes) -> Result<Inventory, DecodeError> {
         let (mut inventory, unsure): (Inventory, Vec<ReplicaKey>) = match bytes.first() {
+            Some(&FORMAT_WITH_SHARD_SETTING) => {
+                let (plain, unsure, extras, level_4, setting): (Inventory, _, _, _, _) =
+                    decode_with_format(FORMAT_WITH_SHARD_SETTING, "inventory", bytes)?;
+                let mut control = plain.control.with_extras(extras).with_level_4(level_4);
+                control.shard_setting = Some(setting);
+                (Inventory { control, ..plain }, unsure)
+            }
             Some(&FORMAT_WITH_LEVEL_4) => {
                 let (plain, unsure, extras, level_4): (Inventory, _, _, _) =
                     decode_with_format(FORMAT_WITH_LEVEL_4, "inventory", bytes)?;

@@ -146,7 +146,9 @@ impl ControlState {
     }
 
     pub fn assignment(&self, group: GroupId) -> Option<Assignment> {
-        let has_first_shards_only = self.layout.next_shard <= self.shards_min;
+        let has_first_shards_only = self.layout.next_shard <= self.shards_min
+            && self.layout.slots.shard_count() == self.shards_min
+            && self.layout.migrations.is_empty();
         if has_first_shards_only {
             return None;
         }
@@ -184,7 +186,7 @@ impl ControlState {
             return Ok(ControlAnswer::Unchanged);
         };
         let may_merge =
-            owned == slots && self.layout.planned_slots().shard_count() > self.shards_min;
+            owned == slots && self.layout.planned_slots().shard_count() > self.shard_minimum();
         let (target, founders) = match &plan.target {
             Target::Neighbor(target)
                 if may_merge

@@ -7,6 +7,7 @@
 mod archives;
 mod change;
 mod command;
+mod compact;
 mod counted;
 pub mod databases;
 mod group;
@@ -32,6 +33,7 @@ pub mod verdicts;
 
 pub use change::{ControlChange, ControlChanges};
 pub use command::{ControlAnswer, ControlCommand, Refusal, WAS_REMOVED};
+pub use compact::ShardSetting;
 pub use group::{GroupRecord, GroupRecovery, PlacementStatus};
 pub use inventory::{HeldReplica, Inventory};
 pub use layout::{Layout, MigrationPlan, MigrationRecord, Rule, Stage, Target};

@@ -27,6 +27,9 @@ pub struct Observed {
     pub failing: IdSet<NodeId>,
     /// Nodes that have found themselves unfit to lead.
     pub degraded: IdSet<NodeId>,
+    /// The members of a compact cluster that do not answer, or have only just connected. Most of
+    /// them do not count as down yet.
+    pub unsteady: IdSet<NodeId>,
     /// All nodes that are up have a control state of at least this epoch.
     pub epoch_min: u64,
 }

@@ -29,6 +29,8 @@ const FORMAT: u8 = 4;
 const FORMAT_WITH_EXTRAS: u8 = 5;
 /// The same, and then its [`Level4`].
 const FORMAT_WITH_LEVEL_4: u8 = 6;
+/// The same, and then its `ShardSetting`. From format level 6.
+const FORMAT_WITH_SHARD_SETTING: u8 = 7;
 
 /// The fields of format level 3. Until one is set, the state keeps its earlier encoding.
 #[derive(Default, PartialEq, BorshSerialize, BorshDeserialize)]
@@ -158,6 +160,11 @@ impl ControlState {
 
     /// Encodes the whole state, for other nodes and for the identity.
     pub fn encode(&self) -> Bytes {
+        if let Some(setting) = self.shard_setting {
+            let extras = self.extras().unwrap_or_default();
+            let parts = (self, extras, self.level_4().unwrap_or_default(), setting);
+            return encode_with_format(FORMAT_WITH_SHARD_SETTING, &parts);
+        }
         if let Some(level_4) = self.level_4() {
             let parts = (self, self.extras().unwrap_or_default(), level_4);
             return encode_with_format(FORMAT_WITH_LEVEL_4, &parts);
@@ -173,6 +180,12 @@ impl ControlState {
     }
 
     fn decode_part(what: &'static str, bytes: Bytes) -> Result<ControlState, DecodeError> {
+        if bytes.first() == Some(&FORMAT_WITH_SHARD_SETTING) {
+            let (state, extras, level_4, setting) =
+                decode_with_format(FORMAT_WITH_SHARD_SETTING, what, bytes)?;
+            let state = ControlState::with_extras(state, extras).with_level_4(level_4);
+            return Ok(ControlState { shard_setting: Some(setting), ..state });
+        }
         if bytes.first() == Some(&FORMAT_WITH_LEVEL_4) {
             let (state, extras, level_4) = decode_with_format(FORMAT_WITH_LEVEL_4, what, bytes)?;
             return Ok(ControlState::with_extras(state, extras).with_level_4(level_4));

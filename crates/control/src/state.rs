@@ -9,6 +9,7 @@
 //! These facts change too often to be replicated.
 
 use crate::command::{ControlAnswer, ControlCommand, Refusal};
+use crate::compact::ShardSetting;
 use crate::databases::DatabaseSettings;
 use crate::group::{GroupRecord, GroupRecovery, PlacementStatus};
 use crate::layout::Layout;
@@ -40,7 +41,8 @@ pub const MOVE_BYTES_PER_SECOND: u64 = 64 << 20;
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct ControlState {
     pub cluster: ClusterId,
-    /// The number of shards at the start, and the minimum.
+    /// The number of shards at the start. It never changes, because it defines their slots. Without
+    /// a `shard_setting`, it is also the minimum.
     pub shards_min: u32,
     /// The desired replicas of each shard if there are enough nodes.
     pub replicas_desired: u32,
@@ -83,6 +85,8 @@ pub struct ControlState {
     pub named_archives: Vec<ArchiveStatus>,
     #[borsh(skip)]
     pub databases: DatabaseSettings,
+    #[borsh(skip)]
+    pub shard_setting: Option<ShardSetting>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
@@ -195,6 +199,7 @@ impl ControlState {
             leader_preference: Vec::new(),
             named_archives: Vec::new(),
             databases: DatabaseSettings::default(),
+            shard_setting: None,
             nodes: IdMap::from([(node, NodeRecord { epoch, profile, state: NodeState::Active })]),
             groups: (0..=shards).map(group).collect(),
             next_replica: u64::from(shards) + 2,
@@ -299,6 +304,9 @@ impl ControlState {
                 self.replicas_desired = count.get();
                 rows.push(RowKey::Header);
                 Ok(ControlAnswer::Accepted)
+            }
+            ControlCommand::SetShards { minimum } => {
+                Ok(self.apply_shard_setting(*minimum, &mut rows))
             }
             ControlCommand::DropShard { shard } => Ok(self.apply_drop_shard(*shard, &mut rows)),
             ControlCommand::RequestShards { total } => {

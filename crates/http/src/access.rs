@@ -265,6 +265,7 @@ pub(super) fn check_access(
         | Route::AvoidSlowNodes
         | Route::PreferLeaders
         | Route::SetReplicas
+        | Route::SetShards
         | Route::HotKeys
         | Route::Recover
         | Route::JoinTokens

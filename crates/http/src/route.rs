@@ -69,6 +69,8 @@ pub(super) enum Route<'a> {
     PreferLeaders,
     /// `POST /v1/cluster/set-replicas`
     SetReplicas,
+    /// `POST /v1/cluster/set-shards`
+    SetShards,
     /// `GET /v1/cluster/hot-keys`
     HotKeys,
     /// `POST /v1/cluster/recover`
@@ -200,6 +202,7 @@ impl<'a> Route<'a> {
             "/v1/cluster" => (Route::Cluster, read, "GET, HEAD"),
             "/v1/cluster/hot-keys" => (Route::HotKeys, read, "GET, HEAD"),
             "/v1/cluster/set-replicas" => (Route::SetReplicas, method == Method::POST, "POST"),
+            "/v1/cluster/set-shards" => (Route::SetShards, method == Method::POST, "POST"),
             "/v1/cluster/nodes" => (Route::Join, method == Method::POST, "POST"),
             "/v1/cluster/join-tokens" if read => (Route::JoinTokens, true, ""),
             "/v1/cluster/join-tokens" => {
@@ -322,6 +325,7 @@ impl<'a> Route<'a> {
             | Route::AvoidSlowNodes
             | Route::PreferLeaders
             | Route::SetReplicas
+            | Route::SetShards
             | Route::Recover
             | Route::ShardSplit(_)
             | Route::ShardMerge(_)
@@ -388,6 +392,7 @@ impl<'a> Route<'a> {
             Route::RequestShards => Some(&["timeout", "total", "dry_run"]),
             Route::AvoidSlowNodes => Some(&["timeout", "on"]),
             Route::SetReplicas => Some(&["timeout", "count", "force", "dry_run"]),
+            Route::SetShards => Some(&["timeout", "count", "dry_run"]),
             Route::PreferLeaders => Some(&["timeout", "names"]),
             Route::Rebalance => Some(&["timeout", "paused", "bytes_per_second", "dry_run"]),
             Route::Recover => Some(&["timeout", "plan", "dry_run"]),

@@ -91,7 +91,8 @@ impl Operator {
     }
 
     /// Waits until no replica moves and all nodes have equal shares of replicas and leaders.
-    /// With `prefer-leaders`, the leaders must be on the preferred nodes instead.
+    /// With `prefer-leaders`, the leaders must be on the preferred nodes instead, and in a compact
+    /// cluster on one node.
     pub async fn wait_balanced(
         &mut self,
         nodes: usize,
@@ -103,7 +104,10 @@ impl Operator {
             let has_damage = view.members().any(|node| {
                 matches!(node.degraded.as_deref(), Some("damaged-store" | "stuck-store"))
             });
-            let are_leaders_placed = if view.prefer_leaders.is_empty() {
+            let are_leaders_placed = if view.compact {
+                let leaders = view.members().filter(|node| node.leaders > 0);
+                leaders.count() == 1 && view.shards_led_elsewhere() == 0
+            } else if view.prefer_leaders.is_empty() {
                 is_even(|node| node.leaders)
             } else {
                 view.shards_led_elsewhere() == 0

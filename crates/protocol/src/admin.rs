@@ -155,6 +155,10 @@ pub enum AdminAction {
         /// The operator accepts that the cluster survives fewer failures.
         may_lower: bool,
     },
+    /// Change the minimum number of shards. Needs `Feature::ShardSetting`.
+    SetShards {
+        minimum: u32,
+    },
 }
 
 /// The progress of a change of the number of replicas.
@@ -286,6 +290,8 @@ pub struct ReshardTask {
     pub shards_planned: u32,
     /// Those of the request that have not ended.
     pub migrations: Vec<MigrationStatus>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 /// The plan and the progress of a recovery (docs/reference/http-api.md,

@@ -9,6 +9,8 @@ use flotilla_types::{Id, IdMap, IdSet, NodeId};
 const FORMAT: u8 = 1;
 /// The referrals follow the announcement.
 const FORMAT_WITH_REFERRALS: u8 = 2;
+/// The same, and then the connections.
+const FORMAT_WITH_CONNECTIONS: u8 = 3;
 
 /// What a node knows about itself and the others, for its own Sentinel.
 #[derive(Clone, Debug)]
@@ -17,8 +19,10 @@ pub struct Observation {
     pub unreachable: Vec<NodeId>,
     /// The nodes with a verdict, which may include this one.
     pub avoided: Vec<NodeId>,
-    /// The healthy nodes that `prefer-leaders` names. The lowest rank is the best.
+    /// The healthy nodes that `prefer-leaders` names, or all those of a compact cluster. The lowest
+    /// rank is the best.
     pub ranks: IdMap<NodeId, usize>,
+    pub is_compact: bool,
     pub is_cut_off: bool,
     /// Most members have fallen silent, so it is probably about to be cut off.
     pub is_losing_contact: bool,
@@ -45,6 +49,16 @@ pub struct Announcement {
     /// In ascending order. They need `Feature::SentinelRoles`.
     #[borsh(skip)]
     pub referrals: Vec<Referral>,
+    /// Only in a compact cluster, which has `Feature::ShardSetting`.
+    #[borsh(skip)]
+    pub connections: Option<Connections>,
+}
+
+/// The connections of all clients of a node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct Connections {
+    pub open: u64,
+    pub max: u64,
 }
 
 /// A hash of a client's address, and of what it has asked a Sentinel.
@@ -69,7 +83,9 @@ pub struct Choice {
 impl Announcement {
     /// Its answers are empty.
     pub fn to_question(&self) -> Question {
-        let body = if self.referrals.is_empty() {
+        let body = if let Some(connections) = self.connections {
+            encode_with_format(FORMAT_WITH_CONNECTIONS, &(self, &self.referrals, connections))
+        } else if self.referrals.is_empty() {
             encode_with_format(FORMAT, self)
         } else {
             encode_with_format(FORMAT_WITH_REFERRALS, &(self, &self.referrals))
@@ -81,6 +97,11 @@ impl Announcement {
     /// If the body is damaged, or has another format.
     pub fn decode(body: Bytes) -> Result<Announcement, DecodeError> {
         let what = "announcement of a Sentinel";
+        if body.first() == Some(&FORMAT_WITH_CONNECTIONS) {
+            let (rest, referrals, connections) =
+                decode_with_format(FORMAT_WITH_CONNECTIONS, what, body)?;
+            return Ok(Announcement { referrals, connections: Some(connections), ..rest });
+        }
         if body.first() != Some(&FORMAT_WITH_REFERRALS) {
             return decode_with_format(FORMAT, what, body);
         }
@@ -97,6 +118,7 @@ mod tests {
     fn announcement_keeps_its_encoding() {
         let announcement = Announcement {
             referrals: Vec::new(),
+            connections: None,
             node: NodeId(7),
             master_name: "m".to_owned(),
             sentinel_address: "s:1".to_owned(),
@@ -114,6 +136,13 @@ mod tests {
 
         let announcement = Announcement { referrals: vec![Referral(9)], ..announcement };
         let body = Bytes::from([b"\x02", &body[1..], b"\x01\0\0\0\x09\0\0\0"].concat());
+        assert_eq!(announcement.to_question().body, body);
+        assert_eq!(Announcement::decode(body.clone()).ok().as_ref(), Some(&announcement));
+
+        let connections = Some(Connections { open: 1, max: 2 });
+        let announcement = Announcement { connections, ..announcement };
+        let counts = b"\x01\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0";
+        let body = Bytes::from([b"\x03", &body[1..], counts].concat());
         assert_eq!(announcement.to_question().body, body);
         assert_eq!(Announcement::decode(body).ok(), Some(announcement));
     }

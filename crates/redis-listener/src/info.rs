@@ -3,6 +3,9 @@
 //! To cluster clients, each node is a primary with the slots of the shards that it leads. There are
 //! no replicas: in Redis, a node has one role for all its slots. A client with an old map is still
 //! served, so the listener never redirects.
+//!
+//! Only a compact cluster lists the nodes that lead nothing as replicas. Many clients forget the
+//! nodes that a map lacks, and could not find the successor of its only primary.
 
 use crate::RedisServer;
 use crate::operator::{settings, statistics};
@@ -15,12 +18,17 @@ use std::collections::BTreeMap;
 use std::time::UNIX_EPOCH;
 
 struct Primary {
+    node: ListedNode,
+    /// First and last slots.
+    ranges: Vec<[i64; 2]>,
+    replicas: Vec<ListedNode>,
+}
+
+struct ListedNode {
     id: String,
     is_me: bool,
     host: String,
     port: i64,
-    /// First and last slots.
-    ranges: Vec<[i64; 2]>,
 }
 
 /// `visible` has the databases of a user who may count their keys.
@@ -67,7 +75,7 @@ pub(super) async fn run(
         ServerCommand::Nodes => Value::Text(
             primaries(server)
                 .iter()
-                .map(Primary::line)
+                .flat_map(Primary::lines)
                 .chain(lines_of_unreachable(server))
                 .collect(),
         ),
@@ -79,7 +87,9 @@ pub(super) async fn run(
 /// The state is `ok` while any shard has a leader. Otherwise, clients would refuse to use the
 /// shards that still serve.
 fn cluster_info(server: &RedisServer) -> Value {
-    let nodes = primaries(server).len();
+    let primaries = primaries(server);
+    let nodes = primaries.len();
+    let replicas: usize = primaries.iter().map(|primary| primary.replicas.len()).sum();
     let served: u32 = server
         .node
         .slots()
@@ -87,7 +97,7 @@ fn cluster_info(server: &RedisServer) -> Value {
         .filter(|(shard, _)| server.node.leader_of(*shard).is_some())
         .map(|(_, slots)| slots.width())
         .sum();
-    let known = nodes + lines_of_unreachable(server).len();
+    let known = nodes + replicas + lines_of_unreachable(server).len();
     let state = if served > 0 { "ok" } else { "fail" };
     let failed = SLOT_COUNT - served;
     Value::Text(lines(&format!(
@@ -113,7 +123,19 @@ fn primaries(server: &RedisServer) -> Vec<Primary> {
             _ => primary.ranges.push([first, last]),
         }
     }
-    primaries.into_values().collect()
+    let mut replicas = Vec::new();
+    for id in server.node.compact_members() {
+        if primaries.get(&id).is_none_or(|primary| primary.ranges.is_empty()) {
+            let own = primaries.remove(&id).map(|primary| primary.node);
+            let other = || Some(ListedNode::new(id, me, &server.node.resp_address_of(id)?));
+            replicas.extend(own.or_else(other));
+        }
+    }
+    let mut primaries: Vec<Primary> = primaries.into_values().collect();
+    if let Some(first) = primaries.iter_mut().find(|primary| !primary.ranges.is_empty()) {
+        first.replicas = replicas;
+    }
+    primaries
 }
 
 fn lines_of_unreachable(server: &RedisServer) -> Vec<String> {
@@ -126,26 +148,53 @@ fn lines_of_unreachable(server: &RedisServer) -> Vec<String> {
 
 impl Primary {
     fn new(id: NodeId, me: NodeId, address: &str) -> Primary {
-        let (host, port) = host_and_port(address);
-        let host = host.to_owned();
-        let port = port.parse().unwrap_or_default();
-        Primary { id: long_id(id), is_me: id == me, host, port, ranges: Vec::new() }
+        Primary { node: ListedNode::new(id, me, address), ranges: Vec::new(), replicas: Vec::new() }
     }
 
     fn slots(&self) -> impl Iterator<Item = (i64, Value)> {
-        let node = Value::Array(vec![
-            Value::bulk(&self.host),
-            Value::Integer(self.port),
-            Value::bulk(&self.id),
-            Value::Map(Vec::new()),
-        ]);
-        self.ranges.iter().map(move |&[first, last]| {
-            (first, Value::Array(vec![Value::Integer(first), Value::Integer(last), node.clone()]))
+        self.ranges.iter().map(|&[first, last]| {
+            let mut entry = vec![Value::Integer(first), Value::Integer(last), self.node.address()];
+            entry.extend(self.replicas.iter().map(ListedNode::address));
+            (first, Value::Array(entry))
         })
     }
 
     fn shard(&self, server: &RedisServer) -> Value {
-        let node = Value::Map(vec![
+        let mut nodes = vec![self.node.fields("master", server)];
+        nodes.extend(self.replicas.iter().map(|replica| replica.fields("replica", server)));
+        let slots = self.ranges.as_flattened().iter().copied().map(Value::Integer).collect();
+        Value::Map(vec![("slots", Value::Array(slots)), ("nodes", Value::Array(nodes))])
+    }
+
+    fn lines(&self) -> Vec<String> {
+        let ranges: String =
+            self.ranges.iter().map(|[first, last]| format!(" {first}-{last}")).collect();
+        let of_primary = format!("slave {}", self.node.id);
+        let mut lines = vec![self.node.line("master -", &ranges)];
+        lines.extend(self.replicas.iter().map(|replica| replica.line(&of_primary, "")));
+        lines
+    }
+}
+
+impl ListedNode {
+    fn new(id: NodeId, me: NodeId, address: &str) -> ListedNode {
+        let (host, port) = host_and_port(address);
+        let host = host.to_owned();
+        let port = port.parse().unwrap_or_default();
+        ListedNode { id: long_id(id), is_me: id == me, host, port }
+    }
+
+    fn address(&self) -> Value {
+        Value::Array(vec![
+            Value::bulk(&self.host),
+            Value::Integer(self.port),
+            Value::bulk(&self.id),
+            Value::Map(Vec::new()),
+        ])
+    }
+
+    fn fields(&self, role: &str, server: &RedisServer) -> Value {
+        Value::Map(vec![
             ("id", Value::bulk(&self.id)),
             (
                 if server.options.requires_tls { "tls-port" } else { "port" },
@@ -153,21 +202,15 @@ impl Primary {
             ),
             ("ip", Value::bulk(&self.host)),
             ("endpoint", Value::bulk(&self.host)),
-            ("role", Value::bulk("master")),
+            ("role", Value::bulk(role)),
             ("replication-offset", Value::Integer(0)),
             ("health", Value::bulk("online")),
-        ]);
-        let slots = self.ranges.as_flattened().iter().copied().map(Value::Integer).collect();
-        Value::Map(vec![("slots", Value::Array(slots)), ("nodes", Value::Array(vec![node]))])
+        ])
     }
 
-    fn line(&self) -> String {
-        let Primary { id, is_me, host, port, ranges } = self;
-        let ranges: String =
-            ranges.iter().map(|[first, last]| format!(" {first}-{last}")).collect();
-        format!(
-            "{id} {host}:{port}@0 {}master - 0 0 0 connected{ranges}\n",
-            if *is_me { "myself," } else { "" }
-        )
+    fn line(&self, role: &str, ranges: &str) -> String {
+        let ListedNode { id, is_me, host, port } = self;
+        let myself = if *is_me { "myself," } else { "" };
+        format!("{id} {host}:{port}@0 {myself}{role} 0 0 0 connected{ranges}\n")
     }
 }

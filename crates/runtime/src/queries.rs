@@ -84,6 +84,10 @@ impl NodeHandle {
         self.read_control(|control| control.nodes.get(&id)?.profile.resp.clone())
     }
 
+    pub fn compact_members(&self) -> Vec<NodeId> {
+        self.with_node(|node| node.view().compact_members())
+    }
+
     pub fn unreachable_members(&self) -> Vec<NodeId> {
         self.with_node(|node| node.view().unreachable_members())
     }

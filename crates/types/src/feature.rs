@@ -100,6 +100,8 @@ pub enum Feature {
     CountedPoints,
     /// A snapshot names its size, and nodes report the copies that do not fit on their disks.
     SizedCopies,
+    /// The minimum number of shards can change, and a cluster with a minimum of one is compact.
+    ShardSetting,
 }
 
 impl Feature {
@@ -154,7 +156,7 @@ impl Feature {
             | Feature::BeyondQuotas
             | Feature::BrakeReports
             | Feature::CountedPoints => 5,
-            Feature::SizedCopies => 6,
+            Feature::SizedCopies | Feature::ShardSetting => 6,
         }
     }
 

@@ -60,8 +60,8 @@ impl Planner<'_> {
         leaders.into_iter().filter_map(changed).collect()
     }
 
-    /// Moves only the leaders that break the operator's preference. That does not wait for the
-    /// moves of other groups, which can take hours.
+    /// Moves only the leaders that break the preference. That does not wait for the moves of other
+    /// groups, which can take hours.
     pub(super) fn gather_leaders(&self, untouched: &IdSet<GroupId>) -> Vec<ControlCommand> {
         let gather = |group: &GroupId| {
             let voters = self.state.preferred_voters(*group, self.observed)?;

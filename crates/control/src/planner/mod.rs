@@ -6,7 +6,8 @@
 //! 1. Confirm the removal of replicas that are no longer in the Raft configuration of their group.
 //! 2. Change the desired members of groups that differ from `placement::assign`, a few at a time. A
 //!    group is in motion until its leader reports the desired members. Then it can change again.
-//! 3. If no group is in motion, spread the leaders evenly, within the operator's preference.
+//! 3. If no group is in motion, spread the leaders evenly, within the operator's preference. In a
+//!    compact cluster, that preference has only one node.
 //! 4. Remove leaving nodes without replicas.
 //!
 //! **The number of voters is always odd.** An even voter raises the quorum but not the number of

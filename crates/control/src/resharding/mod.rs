@@ -31,7 +31,7 @@ const BUSY_TIME: Duration = Duration::from_secs(60);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ShardRules {
     pub bytes_max: u64,
-    /// With more shards per node, small ones merge.
+    /// With more shards per node, small ones merge. In a compact cluster, they always do.
     pub per_node_max: u32,
     /// How long two shards must be small before they merge, and how long the empty one stays for
     /// watches.
@@ -91,12 +91,15 @@ impl Resharder {
             return commands;
         }
         let mut due = view.candidates(rules);
-        due.retain(|&(rule, shard, _)| {
+        due.retain(|&(rule, shard, candidate)| {
             let since = before.get(&(rule, shard)).copied().unwrap_or(now);
             self.since.insert((rule, shard), since);
-            let wait = match rule {
-                Rule::Load => BUSY_TIME,
-                Rule::Merge => rules.merge_delay,
+            let wait = match (rule, candidate) {
+                (Rule::Load, _) => BUSY_TIME,
+                (_, Candidate::Merge(other)) if state.merges_at_once([shard, other]) => {
+                    Duration::ZERO
+                }
+                (Rule::Merge, _) => rules.merge_delay,
                 _ => Duration::ZERO,
             };
             now - since >= wait && state.layout.migration_of(shard).is_none()

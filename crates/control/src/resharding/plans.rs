@@ -139,8 +139,8 @@ impl<'a> Resharding<'a> {
         if self.slots.shard_count() <= self.shards_needed() || self.shards_for(of_a.with(of_b)) > 1
         {
             return Err(format!(
-                "the result would be split again: the nodes, --shards or `cluster split --total` \
-                 require {} similar shards",
+                "the result would be split again: the nodes, `cluster set-shards` or `cluster \
+                 split --total` require {} similar shards",
                 self.shards_needed()
             ));
         }

@@ -43,7 +43,10 @@ impl Resharding<'_> {
                 candidates.push((Rule::Size, shard, Candidate::Split(moved)));
             }
         }
+        // This also covers a compact cluster that has one more member to replace another.
+        let stays_together = self.state.may_be_compact() && !self.has_more_nodes_than_replicas();
         if let Some(node) = loads.overloaded
+            && !stays_together
             && let Some((shard, moved)) = self.split_for_load(node, loads.mean)
         {
             candidates.push((Rule::Load, shard, Candidate::Split(moved)));
@@ -63,11 +66,13 @@ impl Resharding<'_> {
 
     /// The pairs of shards that no rule would split again soon after a merge.
     fn small_neighbors(&self, bytes_max: u64, loads: &Loads) -> Vec<[ShardId; 2]> {
+        let is_compact = self.state.is_compact();
         let are_small = |pair: [ShardId; 2]| {
             let reports = pair.map(|shard| self.observed.groups.get(&shard.group()));
             let [Some(low), Some(high)] = reports else { return false };
             let load = low.load.unwrap_or(0) + high.load.unwrap_or(0);
-            low.bytes + high.bytes <= bytes_max / 2 && load <= loads.mean.max(LOAD_MIN) / 2
+            let is_quiet = load <= loads.mean.max(LOAD_MIN) / 2;
+            low.bytes + high.bytes <= bytes_max / 2 && (is_quiet || is_compact)
         };
         let mut pairs = Vec::new();
         let neighbors = self.slots.iter().zip(self.slots.iter().skip(1));
@@ -82,26 +87,81 @@ impl Resharding<'_> {
         pairs.into_iter().map(|(_, pair)| pair).collect()
     }
 
+    /// The number of shards that the merges after `set-shards` will remove. It is an estimate, but
+    /// zero exactly if they have ended. A shard without a report may be small.
+    pub fn merges_due(&self, rules: ShardRules) -> u32 {
+        if !self.state.is_compact() {
+            return 0;
+        }
+        let bytes_max = self.bytes_max(rules);
+        let mut merges = 0;
+        let mut last: Option<(ShardId, Slots, u64)> = None;
+        for (shard, slots) in self.slots.iter() {
+            let bytes = self.observed.groups.get(&shard.group()).map_or(0, |report| report.bytes);
+            last = Some(match last {
+                Some((low, low_slots, low_bytes))
+                    if self.state.merges_at_once([low, shard])
+                        && low_bytes + bytes <= bytes_max / 2
+                        && self.shards_for(low_slots.with(slots)) == 1 =>
+                {
+                    merges += 1;
+                    (low, low_slots.with(slots), low_bytes + bytes)
+                }
+                _ => (shard, slots, bytes),
+            });
+        }
+        merges.min(self.slots.shard_count().saturating_sub(self.shards_needed()))
+    }
+
+    /// Why the next split or merge for the minimum does not begin, if the reason is a lasting one.
+    pub fn obstacle(&self, rules: ShardRules) -> Option<String> {
+        if !self.state.layout.migrations.is_empty() {
+            return None;
+        }
+        let mut first = None;
+        for (rule, shard, candidate) in self.candidates(rules) {
+            self.report(shard)?;
+            let plan = match candidate {
+                Candidate::Split(slots) if rule == Rule::Nodes => {
+                    self.plan_split(shard, slots, rule)
+                }
+                Candidate::Merge(other) if self.state.merges_at_once([shard, other]) => {
+                    self.report(other)?;
+                    self.plan_merge([shard, other], rule)
+                }
+                _ => continue,
+            };
+            first.get_or_insert(plan.err()?);
+        }
+        first
+    }
+
     pub(super) fn is_crowded(&self, rules: ShardRules) -> bool {
+        let per_node_max = if self.state.is_compact() { 0 } else { rules.per_node_max };
         self.slots.shard_count()
-            > self.shards_needed().max(rules.per_node_max * self.state.members().count() as u32)
+            > self.shards_needed().max(per_node_max * self.state.members().count() as u32)
+    }
+
+    fn has_more_nodes_than_replicas(&self) -> bool {
+        self.nodes.len() as u32 > self.state.replicas_desired
     }
 
     pub(super) fn shards_needed(&self) -> u32 {
         let nodes = self.nodes.len() as u32;
         // While each node has each shard, more shards would only make the batches smaller.
         let for_nodes =
-            if nodes > self.state.replicas_desired { SHARDS_PER_NODE_MIN * nodes } else { 0 };
-        for_nodes.max(self.state.shards_min).max(self.state.layout.shards_requested).min(SLOT_COUNT)
+            if self.has_more_nodes_than_replicas() { SHARDS_PER_NODE_MIN * nodes } else { 0 };
+        let minimum = self.state.shard_minimum().max(self.state.layout.shards_requested);
+        for_nodes.max(minimum).min(SLOT_COUNT)
     }
 
     /// How many shards these slots should be. The number of all shards doubles, so that they stay
     /// equally wide.
     pub(super) fn shards_for(&self, slots: Slots) -> u32 {
-        let shards = self.state.shards_min
-            * self.shards_needed().div_ceil(self.state.shards_min).next_power_of_two();
+        let minimum = self.state.shard_minimum();
+        let shards = minimum * self.shards_needed().div_ceil(minimum).next_power_of_two();
         // A shard may have one slot more than others, and a border that another rule has chosen.
-        if shards == self.state.shards_min {
+        if shards == minimum && self.slots.shard_count() >= minimum {
             1
         } else {
             ((slots.width() * shards + SLOT_COUNT / 4) / SLOT_COUNT).clamp(1, slots.width())

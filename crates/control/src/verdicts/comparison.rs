@@ -17,6 +17,8 @@ const BUSY_CPU_MIN: Micros = Micros(50_000);
 /// A busy node uses at least this many tenths of the median CPU time. The margin is small, because
 /// under equal quotas the followers of a hot leader use nearly as much as that leader can.
 const BUSY_CPU_TENTHS: u32 = 11;
+/// The only leader is starved below this share of the CPU time that a node has had before.
+const STARVED_CPU_PERCENT: u64 = 66;
 /// A node that uses less in a second has no thread with a lasting queue.
 const FULL_THREAD_CPU_MIN: Micros = Micros(250_000);
 /// An echo can wait when it is sent and when it returns, and a tick sees only a part of a wait.
@@ -24,9 +26,12 @@ const LOOP_DELAYS_PER_ROUND_TRIP: u32 = 3;
 const BUSY_DISK_BYTES_MIN: u64 = 1 << 20;
 
 /// For a node that is slower than these, they are also the medians of the others.
+#[derive(Clone, Copy)]
 pub(super) struct Medians {
     machine: MachineSample,
     round_trip: Micros,
+    /// A node that uses less CPU time is not busy with its processor.
+    busy_cpu_min: Micros,
 }
 
 impl Medians {
@@ -53,7 +58,15 @@ impl Medians {
                 ..MachineSample::median(all.iter().map(|(one, _)| &one.machine))
             },
             round_trip: usual(&[Symptom::Distance, Symptom::UnsteadyLinks], |one| one.round_trip),
+            busy_cpu_min: BUSY_CPU_MIN,
         }
+    }
+
+    /// The only leader always works more than its followers, because they get their work from it.
+    /// So it must also get about the most CPU time that any node has had lately.
+    pub(super) fn for_only_leader(self, cpu_peak: Micros) -> Medians {
+        let share = u64::from(cpu_peak.0) * STARVED_CPU_PERCENT / 100;
+        Medians { busy_cpu_min: BUSY_CPU_MIN.max(Micros(share as u32)), ..self }
     }
 
     /// A slow processor comes first, because it slows the other probes too.
@@ -76,7 +89,7 @@ impl Medians {
     pub(super) fn is_busy(&self, symptom: Symptom, node: &Probes) -> bool {
         let own = node.machine;
         let works_more =
-            own.cpu >= BUSY_CPU_MIN && own.cpu.0 / BUSY_CPU_TENTHS >= self.machine.cpu.0 / 10;
+            own.cpu >= self.busy_cpu_min && own.cpu.0 / BUSY_CPU_TENTHS >= self.machine.cpu.0 / 10;
         match symptom {
             Symptom::SlowProcessor => works_more,
             Symptom::UnsteadyLinks => {

@@ -22,6 +22,8 @@ const NEW_CAUSE_TIME: Duration = Duration::from_secs(10);
 const FORGET_TIME: Duration = Duration::from_secs(3_600);
 /// A sick node takes the verdict of another one only if it is this many times slower.
 const WORSE_FACTOR: u32 = 2;
+/// How long the highest use of CPU time shows what a machine can give.
+const PEAK_TIME: Duration = Duration::from_secs(3_600);
 /// Of two nodes, neither can be outvoted.
 const NODES_MIN: usize = 3;
 
@@ -34,6 +36,8 @@ pub struct Sighting {
     /// No node reaches it, and it has not announced a stop.
     pub has_outage: bool,
     pub has_stall: bool,
+    /// It is the chosen node of a compact cluster.
+    pub is_only_leader: bool,
     pub probes: Option<Probes>,
 }
 
@@ -57,6 +61,8 @@ struct Case {
     well_since: Option<Instant>,
     /// The last moment at which it had no verdict.
     free_at: Instant,
+    /// The most CPU time that it has used in a second lately, and when.
+    cpu_peak: (Micros, Instant),
 }
 
 impl Judge {
@@ -70,8 +76,11 @@ impl Judge {
         self.note_failures(members, &medians, now);
         let are_failures_rare = self.are_failures_rare(MEMORY, now);
         let are_rare_lately = self.are_failures_rare(SHORT_MEMORY, now);
+        let cpu_peak = self.note_cpu_peaks(members, verdicts, now);
         for (node, case) in &mut self.cases {
             let seen = members[node];
+            let medians =
+                if seen.is_only_leader { medians.for_only_leader(cpu_peak) } else { medians };
             if !verdicts.avoids(*node) {
                 case.free_at = now;
             }
@@ -98,6 +107,24 @@ impl Judge {
             let is_well = is_stable || (is_clear && seen.probes.is_some_and(has_recovered));
             case.well_since = is_well.then(|| case.well_since.unwrap_or(now));
         }
+    }
+
+    /// Returns the highest one. A node with a verdict loses its peak, so that the leadership does
+    /// not keep moving after all nodes have got a lower quota.
+    fn note_cpu_peaks(
+        &mut self,
+        members: &IdMap<NodeId, Sighting>,
+        verdicts: &Verdicts,
+        now: Instant,
+    ) -> Micros {
+        for (node, case) in &mut self.cases {
+            let cpu = members[node].probes.map_or(Micros(0), |own| own.machine.cpu);
+            let (peak, at) = case.cpu_peak;
+            if cpu >= peak || now >= at + PEAK_TIME || verdicts.avoids(*node) {
+                case.cpu_peak = (cpu, now);
+            }
+        }
+        self.cases.values().map(|case| case.cpu_peak.0).max().unwrap_or_default()
     }
 
     fn present(&self) -> impl Iterator<Item = &Case> {

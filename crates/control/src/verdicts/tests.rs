@@ -106,6 +106,48 @@ fn hot_node_at_a_common_quota_is_busy() {
     assert_eq!(court.wait(4), [(1, Symptom::SlowProcessor)]);
 }
 
+/// Lets a node lead all shards, with so many ms of CPU time in each second and this lateness. Its
+/// followers get their work from it.
+fn lead_alone(court: &mut Court, leader: u64, cpu: u32, wake: u32) {
+    for (node, seen) in &mut court.members {
+        seen.is_only_leader = node.0 == leader;
+        let machine = &mut seen.probes.get_or_insert_default().machine;
+        machine.cpu = ms(if seen.is_only_leader { cpu } else { cpu / 3 });
+        machine.wake = ms(if seen.is_only_leader { wake } else { 0 });
+    }
+}
+
+#[test]
+fn only_leader_is_busy_at_its_limit_and_sick_when_it_gets_much_less() {
+    let mut court = Court::of(3);
+    // It is quiet, reaches its quota, is quiet again, and stays at its quota for two hours.
+    for (cpu, wake, seconds) in [(60, 0, 30), (500, 60, 60), (60, 0, 60), (450, 60, 7_200)] {
+        lead_alone(&mut court, 1, cpu, wake);
+        assert_eq!(court.wait(seconds), [], "{cpu} ms");
+    }
+    lead_alone(&mut court, 1, 150, 60);
+    assert_eq!(court.wait(4), [(1, Symptom::SlowProcessor)]);
+    lead_alone(&mut court, 2, 500, 60);
+    assert_eq!(court.wait(120), []);
+}
+
+#[test]
+fn leadership_comes_to_rest_after_all_nodes_got_a_lower_quota() {
+    let mut court = Court::of(3);
+    lead_alone(&mut court, 1, 900, 0);
+    court.wait(30);
+    let mut leader = 1;
+    let mut moves = 0;
+    for _ in 0..1_800 {
+        lead_alone(&mut court, leader, 150, 60);
+        if court.wait(1).iter().any(|(node, _)| *node == leader) {
+            leader = leader % 3 + 1;
+            moves += 1;
+        }
+    }
+    assert!((1..=3).contains(&moves), "{moves} moves");
+}
+
 #[test]
 fn each_relapse_doubles_the_wait_until_a_good_hour() {
     let mut court = Court::of(3);

@@ -21,7 +21,7 @@ use flotilla_local_cluster::{
 };
 use flotilla_node::memory::BUDGET_BYTES_MIN;
 use flotilla_protocol::admin::REMOVED;
-use flotilla_types::ByteSize;
+use flotilla_types::{ByteSize, SLOT_COUNT};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -39,6 +39,9 @@ pub(crate) struct DemoArgs {
     /// Number of nodes.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=25))]
     nodes: u16,
+    /// Shards of a new cluster, and its minimum. 1 is usually the fastest [default: 6].
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=i64::from(SLOT_COUNT)))]
+    shards: Option<u32>,
     /// Keep the data in this directory. By default, it is removed when the cluster stops.
     #[arg(long)]
     dir: Option<PathBuf>,
@@ -91,8 +94,12 @@ impl DemoArgs {
             OnPanic::register(move || _ = std::fs::remove_dir_all(&dir))
         });
         let memory = memory_per_node(self.nodes);
+        let mut flags = vec!["--memory-bytes".to_owned(), format!("{}MiB", memory.0 >> 20)];
+        if let Some(shards) = self.shards {
+            flags.extend(["--shards".to_owned(), shards.to_string()]);
+        }
         let mut demo = tokio::select! {
-            demo = Demo::start(usize::from(self.nodes), &dir, memory) => match demo {
+            demo = Demo::start(usize::from(self.nodes), &dir, &flags) => match demo {
                 Ok(demo) => demo,
                 Err(error) => {
                     report(&error.downcast()?);
@@ -172,7 +179,7 @@ fn prepare_directory(dir: &Path) -> anyhow::Result<()> {
 }
 
 impl Demo {
-    async fn start(count: usize, dir: &Path, memory: ByteSize) -> anyhow::Result<Demo> {
+    async fn start(count: usize, dir: &Path, flags: &[String]) -> anyhow::Result<Demo> {
         let (first, is_restart) = match saved_addresses(dir, count)? {
             Some(addresses) => (addresses, true),
             None => (choose_addresses(count, true)?, false),
@@ -186,10 +193,10 @@ impl Demo {
                 ports.join(", ")
             ));
         }
-        match Demo::start_at(&first, dir, memory).await {
+        match Demo::start_at(&first, dir, flags).await {
             // Another process may have taken a port in the meantime.
             Err(_) if !is_restart => {
-                Demo::start_at(&choose_addresses(count, false)?, dir, memory).await
+                Demo::start_at(&choose_addresses(count, false)?, dir, flags).await
             }
             result => result,
         }
@@ -198,7 +205,7 @@ impl Demo {
     async fn start_at(
         addresses: &[(SocketAddr, SocketAddr)],
         dir: &Path,
-        memory: ByteSize,
+        flags: &[String],
     ) -> anyhow::Result<Demo> {
         std::fs::write(addresses_file(dir), serde_json::to_vec(addresses)?)
             .context("cannot save the addresses")?;
@@ -217,7 +224,7 @@ impl Demo {
             let spec = NodeSpec {
                 resp: Some(redis[index]),
                 sentinel: Some(sentinels[index]),
-                flags: vec!["--memory-bytes".into(), format!("{}MiB", memory.0 >> 20).into()],
+                flags: flags.iter().map(Into::into).collect(),
                 ..NodeSpec::new(&format!("n{}", index + 1), dir, *http, *peer, join)
             };
             let process = spec.start(&binary)?;

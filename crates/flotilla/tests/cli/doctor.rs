@@ -21,7 +21,7 @@ impl TestCluster {
 fn doctor_finds_killed_and_frozen_nodes() {
     let mut cluster = TestCluster::start(3);
     let healthy = cluster.diagnose(0, &["can lose any 1 node"]);
-    assert_eq!(healthy.matches("ok    ").count(), 14, "{healthy}");
+    assert_eq!(healthy.matches("ok    ").count(), 15, "{healthy}");
 
     // The first endpoint does not respond any more.
     cluster.kill(0);

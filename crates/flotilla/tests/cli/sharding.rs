@@ -48,3 +48,41 @@ fn split_and_merge_change_the_shards_and_keep_the_keys() {
     assert!(cluster.command(&["split", "--total", "4"]).ends_with("the cluster has 4 shards\n"));
     assert_eq!(run(&["export"]).1, keys);
 }
+
+#[test]
+fn set_shards_makes_a_cluster_compact_and_spreads_it_again() {
+    let mut cluster = TestCluster::start_with(3, &[]);
+    let leaders = |cluster: &TestCluster| {
+        cluster.status().nodes.iter().filter(|node| node.leaders > 0).count()
+    };
+    for key in ["a", "b", "c", "d", "e", "f"] {
+        assert_eq!(cluster.run(&["put", key, key]).0, 0);
+    }
+    let keys = cluster.run(&["export"]).1;
+    assert!(cluster.run(&["doctor"]).1.contains("`flotilla cluster set-shards 1`"));
+    for count in ["0", "16385", "x"] {
+        let (code, _, error) = cluster.run(&["cluster", "set-shards", count]);
+        assert!(code == 2 && error.contains(count), "{error}");
+    }
+    let plan = cluster.command(&["set-shards", "1", "--dry-run"]);
+    assert_eq!(plan, "the cluster would have 1 shard\n");
+    assert!(cluster.command(&["status"]).contains("keeps at least 6 shards\n"));
+
+    assert!(cluster.command(&["set-shards", "1"]).ends_with("the cluster has 1 shard\n"));
+    cluster.kill_all();
+    for node in 0..3 {
+        cluster.restart(node);
+    }
+    cluster.wait_settled();
+    let status = cluster.command(&["status"]);
+    assert!(status.contains("is compact: it keeps at least 1 shard"), "{status}");
+    assert_eq!(cluster.run(&["export"]).1, keys);
+
+    assert!(cluster.command(&["set-shards", "6"]).ends_with("the cluster has 6 shards\n"));
+    cluster.wait_for("three leaders", || (leaders(&cluster) == 3).then_some(()));
+    assert_eq!(cluster.run(&["export"]).1, keys);
+
+    cluster.command(&["split", "--total", "6"]);
+    let (_, output, warning) = cluster.run(&["cluster", "set-shards", "1", "--dry-run"]);
+    assert!(warning.contains("split --total 0"), "{output}{warning}");
+}

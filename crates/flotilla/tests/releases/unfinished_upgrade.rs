@@ -92,6 +92,7 @@ fn databases_are_counted_limited_and_confined_only_after_the_upgrade() {
         "cluster avoid-slow-nodes off",
         "cluster prefer-leaders n1",
         "cluster set-replicas 5",
+        "cluster set-shards 1",
         "cluster hot-keys",
         "user create w --write= --beyond-quota",
     ];

@@ -350,3 +350,79 @@ fn stopping_node_finishes_a_pipeline_that_has_begun() {
     cluster.stop_one(0);
     assert_eq!(client.read_until_closed(), "$-1\r\n+PONG\r\n+OK\r\n:1\r\n");
 }
+
+fn start_compact(dir: &Path, flags: &[&str]) -> Cluster {
+    let mut specs = redis_specs(dir, 3).and_then(with_sentinels).expect("free ports");
+    for spec in &mut specs {
+        spec.flags.extend([&["--shards=1"], flags].concat().into_iter().map(Into::into));
+    }
+    block_on(Cluster::start(&binary(), specs)).expect("a cluster")
+}
+
+#[test]
+fn cluster_clients_learn_the_successors_of_the_only_leader() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let mut cluster = start_compact(dir.path(), &[]);
+    let addresses = cluster.redis_addresses();
+    // The nodes in the order of the reply.
+    let listed = |node: usize, command: &str| {
+        let reply = exchange(addresses[node], command).expect("a reply");
+        let position = |node: usize| {
+            let port = addresses[node].port();
+            let at = reply.find(&format!(":{port}\r")).or(reply.find(&format!(":{port}@")))?;
+            Some((at, node))
+        };
+        let mut nodes = Vec::from_iter((0..3).filter_map(position));
+        nodes.sort_unstable();
+        Vec::from_iter(nodes.into_iter().map(|(_, node)| node))
+    };
+    let old = agreed_master(&cluster, &[0, 1, 2]);
+    for node in 0..3 {
+        for command in ["CLUSTER SLOTS", "CLUSTER SHARDS", "CLUSTER NODES"] {
+            wait_for(command, || {
+                let nodes = listed(node, command);
+                (nodes.len() == 3 && nodes[0] == old).then_some(())
+            });
+        }
+    }
+    cluster.kill(&[old]);
+    let others: Vec<usize> = (0..3).filter(|node| *node != old).collect();
+    wait_for("one successor", || {
+        let new = agreed_master(&cluster, &others);
+        let names_it = |node: &usize| {
+            let nodes = listed(*node, "CLUSTER SLOTS");
+            nodes.len() == 2 && nodes[0] == new
+        };
+        others.iter().all(names_it).then_some(())
+    });
+}
+
+#[test]
+fn sentinels_name_another_node_before_the_chosen_one_is_full() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let cluster = start_compact(dir.path(), &["--http-connections-max=40"]);
+    let chosen = block_on(cluster.leader_of("k")).expect("a leader");
+    let port = cluster.redis_addresses()[chosen].port().to_string();
+    // Each address belongs to one of 64 buckets, of which a third stay.
+    let count_named = |hosts: std::ops::Range<u8>| {
+        let is_named = |host: &u8| {
+            let socket = tokio::net::TcpSocket::new_v4().expect("a socket");
+            socket.bind(([127, 0, 0, *host], 0).into()).expect("a loopback address");
+            let connected = block_on(async {
+                socket.connect(cluster.sentinel_addresses()[(chosen + 1) % 3]).await?.into_std()
+            });
+            let mut socket = connected.expect("it listens");
+            socket.set_nonblocking(false).expect("a socket");
+            socket.write_all(format!("{ASK}\r\nQUIT\r\n").as_bytes()).expect("sent");
+            std::io::read_to_string(socket).expect("a reply").contains(&port)
+        };
+        hosts.filter(is_named).count()
+    };
+    wait_for("all clients at the chosen node", || (count_named(1..30) == 29).then_some(()));
+    let _clients = Vec::from_iter((0..32).map(|_| {
+        let mut client = Client::send(cluster.spec(chosen).resp, "PING");
+        client.skip_to("+PONG");
+        client
+    }));
+    wait_for("clients at other nodes", || (count_named(1..30) < 25).then_some(()));
+}

@@ -260,6 +260,7 @@ function showCluster() {
   document.body.classList.remove("stale");
   byId("summary").textContent =
     `cluster ${cluster.cluster_id.slice(0, 8)} · view of ${cluster.seen_by} · control group ${cluster.control.leader ? `led by ${cluster.control.leader}` : "without a leader"}`;
+  if (cluster.compact) byId("summary").textContent += " · compact";
   if (cluster.prefer_leaders?.length) byId("summary").textContent += ` · leaders prefer ${cluster.prefer_leaders.join(", then ")}`;
   showOwnView();
   showHealth(cluster.health_report ?? cluster.health);

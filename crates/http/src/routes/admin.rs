@@ -9,7 +9,7 @@ use flotilla_gateway::requests;
 use flotilla_protocol::admin::{
     AdminAction, AdminReply, AdminRequest, AdminStatus, REPLICA_COUNTS, RemovalMode,
 };
-use flotilla_types::{ByteSize, Feature, Timestamp};
+use flotilla_types::{ByteSize, Feature, SLOT_COUNT, Timestamp};
 use hyper::StatusCode;
 use std::str::FromStr;
 use std::time::UNIX_EPOCH;
@@ -108,6 +108,17 @@ pub(super) async fn set_replicas(request: &HttpRequest<'_>) -> Result<Response, 
     request.require_feature(Feature::ReplicaSetting, "this setting")?;
     let may_lower = is_set(request, "force")? || is_set(request, "dry_run")?;
     run(request, AdminAction::SetReplicas { count, may_lower }).await
+}
+
+/// `POST /v1/cluster/set-shards`
+pub(super) async fn set_shards(request: &HttpRequest<'_>) -> Result<Response, Problem> {
+    let minimum = parse_number("count", required(request, "count")?)?;
+    if !(1..=SLOT_COUNT).contains(&minimum) {
+        let detail = format!("invalid count {minimum}: expected 1 to {SLOT_COUNT}");
+        return Err(Problem::new(ErrorCode::BadParameter, detail));
+    }
+    request.require_feature(Feature::ShardSetting, "this setting")?;
+    run(request, AdminAction::SetShards { minimum }).await
 }
 
 /// `?bytes_per_second=`

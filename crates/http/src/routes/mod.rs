@@ -89,6 +89,7 @@ pub(super) async fn respond(
         Route::RequestShards => Box::pin(admin::request_shards(request)).await,
         Route::AvoidSlowNodes => Box::pin(admin::avoid_slow_nodes(request)).await,
         Route::SetReplicas => Box::pin(admin::set_replicas(request)).await,
+        Route::SetShards => Box::pin(admin::set_shards(request)).await,
         Route::HotKeys => Box::pin(cluster::hot_keys(request)).await,
         Route::PreferLeaders => Box::pin(admin::prefer_leaders(request)).await,
         Route::Rebalance => Box::pin(admin::rebalance(request)).await,

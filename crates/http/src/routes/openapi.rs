@@ -79,7 +79,8 @@ mod tests {
             Route::Rebalance => Route::AvoidSlowNodes,
             Route::AvoidSlowNodes => Route::PreferLeaders,
             Route::PreferLeaders => Route::SetReplicas,
-            Route::SetReplicas => Route::HotKeys,
+            Route::SetReplicas => Route::SetShards,
+            Route::SetShards => Route::HotKeys,
             Route::HotKeys => Route::Recover,
             Route::Recover => Route::AuthorityRotate,
             Route::AuthorityRotate => Route::Upgrade,
@@ -182,7 +183,7 @@ mod tests {
                     .filter(|name| !headers.contains(name))
                     .map(|name| name.trim_start_matches("watched_").trim_start_matches("item_"))
                     .map(|name| name.trim_start_matches("archive_").trim_start_matches("database_"))
-                    .map(|name| name.trim_start_matches("replicas_"))
+                    .map(|name| name.trim_start_matches("replicas_").trim_start_matches("shards_"))
                     .collect();
                 let taken: BTreeSet<&str> = route(method, &path)
                     .parameters()

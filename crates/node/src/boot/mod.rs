@@ -327,6 +327,7 @@ impl Boot {
                 let (_, cluster) = self.options.new_ids;
                 let mut control =
                     ControlState::genesis(cluster, identity.node, profile, shards, replicas);
+                control.adopt_first_shards();
                 control.users.clone_from(&self.first_users);
                 let (_, batch) = genesis(identity, control);
                 BootStep::WriteLog(batch)

@@ -12,6 +12,9 @@ use flotilla_types::{GroupId, IdMap, Instant, NodeId};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+/// The planner runs several times while a link is this new.
+const NEW_LINK_TIME: Duration = Duration::from_secs(2);
+
 #[derive(Debug)]
 pub(crate) struct Reports {
     /// The last report of each node, and when it arrived.
@@ -127,6 +130,13 @@ impl Reports {
             }
             observed.nodes.insert(*node, health);
         }
+        if cx.control.is_compact() {
+            let is_steady = |node: NodeId| {
+                cx.is_reachable(node) && cx.peers.is_linked_for(node, NEW_LINK_TIME, cx.now.instant)
+            };
+            let members = cx.control.members().map(|(node, _)| node);
+            observed.unsteady.extend(members.filter(|node| *node != cx.me && !is_steady(*node)));
+        }
         for (group, led) in reports().flat_map(|report| &report.groups) {
             let is_latest = observed.groups.get(group).is_none_or(|known| known.term < led.term);
             if is_latest && !cx.control.is_dropped(*group) {
@@ -169,6 +179,7 @@ impl Reports {
                     && !is_starting
                     && last.is_some_and(|(_, report)| !report.shutting_down),
                 has_stall: cx.peers.degraded(node, now) == Some(DegradedReason::SlowDisk),
+                is_only_leader: cx.control.chosen_node() == Some(node),
                 probes: recent.and_then(|(_, report)| report.probes),
             }
         };

@@ -179,6 +179,7 @@ fn feature_of(action: &AdminAction) -> Option<Feature> {
             Some(Feature::DatabaseSettings)
         }
         AdminAction::SetReplicas { .. } => Some(Feature::ReplicaSetting),
+        AdminAction::SetShards { .. } => Some(Feature::ShardSetting),
         AdminAction::PreferLeaders { .. } => Some(Feature::LeaderPreference),
         AdminAction::NoteArchive(_) | AdminAction::ForgetArchive { .. } => {
             Some(Feature::NamedArchives)

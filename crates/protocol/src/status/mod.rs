@@ -29,6 +29,12 @@ pub struct ClusterStatus {
     /// The number of shards after the splits and merges that are in progress or due.
     #[serde(default)]
     pub shards_planned: u32,
+    /// The number of shards that the cluster keeps at least. 0 from a node of 0.6.0 or earlier.
+    #[serde(default)]
+    pub shards_min: u32,
+    /// Whether shards split only for size, and one node leads them all.
+    #[serde(default)]
+    pub compact: bool,
     /// Newer features wait for the end of an upgrade. Null if there is none.
     #[serde(default)]
     pub upgrade: Option<UpgradeStatus>,
@@ -67,7 +73,7 @@ pub struct ClusterStatus {
     /// Whether leaders and the clients of Sentinels leave sick and distant nodes.
     #[serde(default)]
     pub avoid_slow_nodes: bool,
-    /// The nodes or zones that should lead the shards, in order. Empty if leaders are spread.
+    /// The nodes or zones that should lead the shards, in order.
     #[serde(default)]
     pub prefer_leaders: Vec<String>,
     /// The node that answers.

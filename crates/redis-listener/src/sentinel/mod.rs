@@ -10,6 +10,7 @@ use flotilla_listener::bind::Listener;
 use flotilla_listener::clients::Client;
 use flotilla_listener::serve::{ConnectionQueue, Service, Tasks};
 use flotilla_protocol::call::Topic;
+use flotilla_protocol::sentinel::Connections;
 use flotilla_redis::sentinel::{Sentinel, SentinelOptions};
 use flotilla_runtime::handle::NodeHandle;
 use flotilla_types::NodeId;
@@ -22,6 +23,7 @@ use tokio::sync::watch;
 
 /// The other Sentinels may notice a cut this much later, and list this node until then.
 const READER_DELAY: Duration = Duration::from_millis(300);
+const COUNT_INTERVAL: Duration = Duration::from_millis(100);
 
 pub struct SentinelSocket {
     pub listener: Listener,
@@ -82,6 +84,15 @@ impl SentinelShared {
         }
     }
 
+    async fn count_connections(&self, node: &NodeHandle) {
+        let max = self.options.connections_max as u64;
+        loop {
+            let open = node.admission().connections() as u64;
+            self.sentinel.note_connections(Connections { open, max });
+            tokio::time::sleep(COUNT_INTERVAL).await;
+        }
+    }
+
     /// Readers need no failover, so they leave a node that is cut off before its other clients.
     async fn dismiss_readers(&self) {
         loop {
@@ -116,6 +127,7 @@ impl SentinelShared {
             tokio::join!(
                 self.sentinel.monitor(&node, &close_clients),
                 self.follow_changes(&node),
+                self.count_connections(&node),
                 self.dismiss_readers()
             );
         })

@@ -27,7 +27,7 @@ pub use roles::{Expectation, Role};
 
 use directory::Directory;
 use flotilla_gateway::Gateway;
-use flotilla_protocol::sentinel::{Announcement, Observation};
+use flotilla_protocol::sentinel::{Announcement, Connections, Observation};
 use flotilla_types::{IdMap, NodeId};
 use std::sync::{Mutex, MutexGuard};
 use tokio::sync::Notify;
@@ -66,6 +66,7 @@ impl Sentinel {
             is_serving: false,
             choices: IdMap::new(),
             referrals: Vec::new(),
+            connections: None,
         });
         Sentinel {
             directory: Mutex::new(directory),
@@ -77,6 +78,12 @@ impl Sentinel {
     /// Resolves at the first change of the directory after this call.
     pub fn changed(&self) -> impl Future<Output = ()> {
         self.changes.notified()
+    }
+
+    /// Call this a few times per second. The chosen node of a compact cluster gets all clients only
+    /// while they fit.
+    pub fn note_connections(&self, connections: Connections) {
+        self.directory().connections = connections;
     }
 
     /// Otherwise its port must refuse connections: many libraries try the next Sentinel only then.

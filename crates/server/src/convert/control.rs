@@ -136,6 +136,7 @@ fn decode_header(reader: &mut Reader) -> Result<ControlState, DecodeError> {
         leader_preference: Vec::new(),
         databases: Default::default(),
         named_archives: Vec::new(),
+        shard_setting: None,
         cluster,
         shards_min: shards,
         layout: Layout::even(shards),

@@ -502,9 +502,11 @@ fn warn_of_ignored_flags(config: &ServerConfig, control: &ControlState) {
         );
     }
     let ControlState { shards_min, replicas_desired, .. } = *control;
-    if let Some(given) = config.shards.filter(|given| *given != shards_min) {
+    let known = [shards_min, control.shard_minimum()];
+    if let Some(given) = config.shards.filter(|given| !known.contains(given)) {
         tracing::warn!(
-            "--shards {given} is ignored: the cluster was created with --shards {shards_min}"
+            "--shards {given} is ignored: the cluster was created with --shards {shards_min}; to \
+             change its minimum, run `flotilla cluster set-shards {given}`"
         );
     }
     if let Some(given) = config.replicas.filter(|given| *given != replicas_desired) {

@@ -5,6 +5,7 @@ use super::task::TaskArgs;
 use crate::commands::{CommandError, print_json, print_line};
 use anyhow::Context;
 use flotilla_client::{Method, Response};
+use flotilla_console::output::warn;
 use flotilla_protocol::admin::ReshardTask;
 use flotilla_protocol::status::MigrationStatus;
 use indicatif::{HumanBytes, HumanDuration};
@@ -15,8 +16,17 @@ use std::time::Duration;
 pub(super) async fn run(task: &TaskArgs, path: &str, parameters: &str) -> Result<(), CommandError> {
     let bar = task.progress_bar("{msg}");
     let mut moved = BTreeSet::new();
+    let mut printed = BTreeSet::new();
+    let mut warn_once = |warnings: Vec<String>| {
+        for warning in warnings.into_iter().filter(|one| printed.insert(one.clone())) {
+            bar.suspend(|| warn(warning));
+        }
+    };
     let show = |response: &Response| {
-        if let Ok(ReshardTask { shards_total, shards_planned, migrations }) = parse(response) {
+        if let Ok(ReshardTask { shards_total, shards_planned, migrations, warnings }) =
+            parse(response)
+        {
+            warn_once(warnings);
             moved.extend(
                 migrations
                     .iter()
@@ -40,7 +50,8 @@ pub(super) async fn run(task: &TaskArgs, path: &str, parameters: &str) -> Result
     for ([first, last], source, target) in moved {
         print_line(&format!("slots {first}-{last} moved from {source} to {target}"))?;
     }
-    let ReshardTask { shards_total, shards_planned, migrations } = parse(&response)?;
+    let ReshardTask { shards_total, shards_planned, migrations, warnings } = parse(&response)?;
+    warn_once(warnings);
     let verb = if task.dry_run { "would" } else { "will" };
     for MigrationStatus { source, target, slots: [first, last], bytes_total, .. } in migrations {
         print_line(&format!(

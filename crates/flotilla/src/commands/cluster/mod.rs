@@ -18,6 +18,7 @@ mod remove;
 mod replace;
 mod rotate_ca;
 mod set_replicas;
+pub(super) mod set_shards;
 mod shards;
 mod split;
 pub(super) mod status;
@@ -70,6 +71,11 @@ SHARE is the key's part of the load of its shard.")]
     /// Change the number of replicas of each shard.
     #[command(after_help = "Example: flotilla cluster set-replicas 5    # survive two failures")]
     SetReplicas(set_replicas::SetReplicasArgs),
+    /// Change the minimum number of shards.
+    #[command(after_help = "Examples:
+  flotilla cluster set-shards 1    # usually the fastest on three nodes
+  flotilla cluster set-shards 6    # spread the leaders again")]
+    SetShards(set_shards::SetShardsArgs),
     /// Split a shard, or all of them. Shards also split automatically.
     #[command(after_help = "Examples:
   flotilla cluster split 7
@@ -125,6 +131,7 @@ impl ClusterArgs {
             ClusterCommand::AvoidSlowNodes(args) => args.run().await?,
             ClusterCommand::PreferLeaders(args) => args.run().await?,
             ClusterCommand::SetReplicas(args) => args.run().await?,
+            ClusterCommand::SetShards(args) => args.run().await?,
             ClusterCommand::HotKeys(args) => hot_keys::run(args).await?,
             ClusterCommand::Split(args) => args.run().await?,
             ClusterCommand::Merge(args) => args.run().await?,

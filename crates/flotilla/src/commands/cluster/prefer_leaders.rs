@@ -25,15 +25,25 @@ pub(super) struct PreferLeadersArgs {
 impl PreferLeadersArgs {
     pub(super) async fn run(self) -> Result<(), CommandError> {
         let line = if self.names.is_empty() && !self.none {
-            summary(&self.target.cluster_status().await?)
+            let status = self.target.cluster_status().await?;
+            summary(&status).or_else(|| compact_line(&status))
         } else {
             let names = encode_segment(self.names.join(",").as_bytes());
             let path = format!("/v1/cluster/prefer-leaders?names={names}");
             self.target.send_with_retries(&Request::new(Method::POST, path)).await?;
-            describe(&self.names)
+            match describe(&self.names) {
+                None => self.target.cluster_status().await.ok().as_ref().and_then(compact_line),
+                line => line,
+            }
         };
         print_line(&escape_controls(line.as_deref().unwrap_or("leaders are spread over all nodes")))
     }
+}
+
+fn compact_line(status: &ClusterStatus) -> Option<String> {
+    status
+        .compact
+        .then(|| "the cluster is compact, and chooses one node for all leaders".to_owned())
 }
 
 fn describe(names: &[String]) -> Option<String> {

@@ -99,6 +99,7 @@ fn text(status: &ClusterStatus, databases: &[DatabaseStatus]) -> String {
             status.seen_by
         ));
     }
+    lines.extend(super::set_shards::summary(status));
     lines.extend(super::prefer_leaders::summary(status));
     if let Some(upgrade) = &status.upgrade {
         lines.push(upgrade_line(upgrade));

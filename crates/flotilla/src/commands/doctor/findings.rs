@@ -1,7 +1,7 @@
 //! Judges the facts. Each check is a pure function.
 
 use super::facts::{Facts, NodeFacts};
-use super::{databases, settings, slow_nodes};
+use super::{databases, layout, settings, slow_nodes};
 use crate::commands::cluster::prefer_leaders;
 use crate::commands::cluster::status::insecure_nodes;
 use flotilla_client::ClientError;
@@ -57,7 +57,8 @@ const CAUSES: [Check; 8] = [
     ("disk latency", disk_latency),
     ("disk space", disk_space),
 ];
-const OTHERS: [Check; 11] = [
+const OTHERS: [Check; 12] = [
+    ("layout", |facts| (Vec::new(), layout::summary(&facts.status))),
     ("leaders", |facts| (Vec::new(), prefer_leaders::summary(&facts.status))),
     ("round trips", |facts| (Vec::new(), slow_nodes::longest_round_trip(&facts.status))),
     ("sentinels", sentinels),
@@ -95,6 +96,7 @@ pub(super) fn warnings(facts: &Facts) -> Vec<Finding> {
         .flatten()
         .chain(facts.status.health.critical_zones.iter().map(|zone| critical_zone(zone)))
         .chain(few_copies(facts))
+        .chain(layout::overloaded_leader(&facts.status))
         .chain(settings::warnings(facts))
         .chain(databases::warnings(facts))
         .chain(slow_nodes::warnings(&facts.status))

@@ -6,6 +6,7 @@
 mod databases;
 mod facts;
 mod findings;
+mod layout;
 mod settings;
 mod slow_nodes;
 

@@ -485,3 +485,41 @@ fn advice_for_a_lost_node_has_one_case_in_each_line_and_names_its_sentinel() {
     let lines = ["start it", "if lost, run", "`a; b`", "there", "if gone, run", "`c`"];
     assert_eq!(Vec::from_iter(text.lines().map(str::trim)), lines);
 }
+
+#[test]
+fn one_shard_is_suggested_only_while_each_node_has_all_data() {
+    let suggests = |change: fn(&mut Facts)| {
+        let mut facts = healthy();
+        facts.status.shards_min = 2;
+        facts.status.format_level = 6;
+        change(&mut facts);
+        let all = findings(&facts);
+        all.iter().any(|one| one.text.contains("set-shards 1") && one.fix.is_none())
+    };
+    assert!(suggests(|_| {}));
+    assert!(!suggests(|facts| facts.status.format_level = 5));
+    assert!(!suggests(|facts| facts.status.replicas_desired = 1));
+    assert!(!suggests(|facts| facts.status.compact = true));
+}
+
+#[test]
+fn spreading_is_suggested_if_only_the_leader_is_short_of_cpu_time() {
+    // The lateness and the CPU time of each node, in ms.
+    let suggests = |compact, figures: [[u32; 2]; 3]| {
+        let mut facts = healthy();
+        facts.status.compact = compact;
+        facts.status.nodes[0].leaders = 2;
+        for (node, [wake, cpu]) in facts.status.nodes.iter_mut().zip(figures) {
+            let machine = &mut node.probes.insert(Probes::default()).machine;
+            machine.wake = Micros(wake * 1_000);
+            machine.cpu = Micros(cpu * 1_000);
+        }
+        let warnings = super::findings::warnings(&facts);
+        warnings.iter().filter_map(|one| one.fix.as_ref()).any(|fix| fix.contains("set-shards 6"))
+    };
+    assert!(suggests(true, [[40, 500], [0, 200], [0, 200]]));
+    assert!(!suggests(false, [[40, 500], [0, 200], [0, 200]]));
+    assert!(!suggests(true, [[1, 500], [0, 200], [0, 200]]));
+    assert!(!suggests(true, [[40, 500], [0, 400], [0, 400]]));
+    assert!(!suggests(true, [[40, 500], [40, 200], [40, 200]]));
+}

@@ -39,10 +39,15 @@ impl Review<'_> {
 
     pub(super) fn decide_leader(&self, shard: u32, to: Option<&str>) -> Result<Decision, Refused> {
         let (group, to) = self.choose_leader(shard, to)?;
-        let record = &self.cx.control.groups[&group];
+        // All shards of a compact cluster follow one of them.
+        let leading = self.cx.control.leading_group();
+        let record = &self.cx.control.groups[&leading.unwrap_or(group)];
         if record.preferred_leader == Some(to) {
             let leads = self.observed.groups.get(&group).is_some_and(|report| report.leader == to);
             return Ok(progress(&self.leader_task(group, to), leads));
+        }
+        if let Some(leading) = leading {
+            return Ok(Decision::Propose(record.prefer_leader(leading, to), Vec::new()));
         }
         let exchange = record.preferred_leader.and_then(|from| self.move_in_exchange(from, to));
         let command = exchange.unwrap_or_else(|| record.prefer_leader(group, to));
@@ -84,11 +89,18 @@ impl Review<'_> {
         let record = &control.groups[&group];
         let leader = self.observed.groups.get(&group).map(|report| report.leader);
         let is_up = |node: NodeId| self.observed.is_up(node);
-        let may_lead =
-            |node: NodeId| is_up(node) && control.is_active(node) && !control.verdicts.avoids(node);
+        // The planner would choose another node for a compact cluster at once.
+        let is_unfit =
+            |node: NodeId| control.is_compact() && self.observed.degraded.contains(&node);
+        let may_lead = |node: NodeId| {
+            is_up(node)
+                && control.is_active(node)
+                && !control.verdicts.avoids(node)
+                && !is_unfit(node)
+        };
         let voters = || record.voters.iter().map(|member| member.node);
         // The planner would undo a move to any other node.
-        let preferred = control.preferred_voters(group, &self.observed);
+        let preferred = control.named_voters(group, &self.observed);
         let is_allowed = |node| preferred.as_ref().is_none_or(|nodes| nodes.contains(&node));
         let check_preference = |node| {
             if is_allowed(node) {
@@ -119,13 +131,19 @@ impl Review<'_> {
                      cluster avoid-slow-nodes off`"
                 )));
             }
+            if is_unfit(node) {
+                return Err(refusal(format!(
+                    "{name} is unfit to lead: see `flotilla cluster status`, or name another node"
+                )));
+            }
             if !may_lead(node) {
                 return Err(refusal(format!("{name} is being drained: name another node")));
             }
             return check_preference(node);
         }
         // A repeated request must not choose yet another node.
-        if let Some(chosen) = record.preferred_leader.filter(|node| Some(*node) != leader) {
+        let desired = control.chosen_node().or(record.preferred_leader);
+        if let Some(chosen) = desired.filter(|node| Some(*node) != leader) {
             return Ok((group, chosen));
         }
         let led = |node: NodeId| {

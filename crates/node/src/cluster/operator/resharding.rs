@@ -6,6 +6,7 @@ use flotilla_control::{
 };
 use flotilla_protocol::admin::{AdminReply, AdminStatus, ReshardTask};
 use flotilla_types::{SLOT_COUNT, ShardId, Slots};
+use std::num::NonZeroU32;
 
 impl Review<'_> {
     pub(super) fn find_shard(&self, shard: ShardId) -> Result<Slots, Refused> {
@@ -75,16 +76,66 @@ impl Review<'_> {
         if total > SLOT_COUNT {
             return Err(refusal(format!("a cluster can have at most {SLOT_COUNT} shards")));
         }
-        if control.rebalancing == Rebalancing::Paused {
-            return Err(refusal(
-                "rebalancing is paused: run `flotilla cluster rebalance resume` first",
-            ));
-        }
+        self.check_not_paused()?;
         if total != control.layout.shards_requested {
             return Ok(Decision::Propose(ControlCommand::RequestShards { total }, Vec::new()));
         }
         let task = self.task(control, |record| record.rule == Rule::Nodes);
         Ok(progress(&task, task.migrations.is_empty() && task.shards_total >= task.shards_planned))
+    }
+
+    pub(super) fn decide_shard_minimum(&self, count: u32) -> Result<Decision, Refused> {
+        let Some(minimum) = NonZeroU32::new(count).filter(|_| count <= SLOT_COUNT) else {
+            return Err(refusal(format!("a cluster can have from 1 to {SLOT_COUNT} shards")));
+        };
+        self.check_not_paused()?;
+        if !self.cx.control.has_shard_setting(minimum) {
+            return Ok(Decision::Propose(ControlCommand::SetShards { minimum }, Vec::new()));
+        }
+        let task = self.minimum_task(&self.cx.control);
+        Ok(progress(&task, task.migrations.is_empty() && task.shards_total == task.shards_planned))
+    }
+
+    pub(super) fn preview_shard_minimum(&self, command: &ControlCommand) -> AdminReply {
+        let mut control = self.cx.control.clone();
+        control.apply(command);
+        json(AdminStatus::Done, &self.minimum_task(&control))
+    }
+
+    fn minimum_task(&self, control: &ControlState) -> ReshardTask {
+        let mut task =
+            self.task(control, |record| matches!(record.rule, Rule::Nodes | Rule::Merge));
+        if let Some(rules) = self.cx.config.shard_rules {
+            let resharding = Resharding::new(control, &self.observed);
+            task.shards_planned -= resharding.merges_due(rules);
+            let obstacle = resharding.obstacle(rules);
+            task.warnings.extend(obstacle.map(|reason| format!("the cluster waits: {reason}")));
+        }
+        let requested = control.layout.shards_requested;
+        if requested > control.shard_minimum() {
+            task.warnings.push(format!(
+                "an earlier `cluster split --total` keeps at least {requested} shards: run \
+                 `flotilla cluster split --total 0`"
+            ));
+        }
+        if control.may_be_compact() && !control.is_compact() {
+            task.warnings.push(format!(
+                "the cluster has more members ({}) than replicas ({}), so its shards and leaders \
+                 stay spread",
+                control.members().count(),
+                control.replicas_desired
+            ));
+        }
+        task
+    }
+
+    fn check_not_paused(&self) -> Result<(), Refused> {
+        if self.cx.control.rebalancing == Rebalancing::Paused {
+            return Err(refusal(
+                "rebalancing is paused: run `flotilla cluster rebalance resume` first",
+            ));
+        }
+        Ok(())
     }
 
     pub(super) fn preview_resharding(&self, command: &ControlCommand) -> AdminReply {
@@ -104,6 +155,7 @@ impl Review<'_> {
             shards_total: control.layout.slots.shard_count(),
             shards_planned: Resharding::new(control, &self.observed).shards_planned(),
             migrations: records.map(|record| record.status(control, &self.observed)).collect(),
+            warnings: Vec::new(),
         }
     }
 }

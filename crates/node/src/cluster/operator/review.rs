@@ -79,6 +79,7 @@ impl<'a> Review<'a> {
             AdminAction::Split { shard, slot } => self.decide_split(ShardId(*shard), *slot),
             AdminAction::Merge { shards } => self.decide_merge(shards.map(ShardId)),
             AdminAction::RequestShards { total } => self.decide_request_shards(*total),
+            AdminAction::SetShards { minimum } => self.decide_shard_minimum(*minimum),
             AdminAction::FinishUpgrade { is_held } => self.decide_upgrade(*is_held),
             AdminAction::CreateUser { name, rights, credentials } => {
                 self.decide_create_user(name, rights, *credentials)
@@ -230,6 +231,7 @@ impl<'a> Review<'a> {
             AdminAction::Split { .. }
             | AdminAction::Merge { .. }
             | AdminAction::RequestShards { .. } => Ok(self.preview_resharding(command)),
+            AdminAction::SetShards { .. } => Ok(self.preview_shard_minimum(command)),
             // Their routes have no dry run.
             AdminAction::CreateJoinToken { .. }
             | AdminAction::AddAuthority { .. }

@@ -84,6 +84,15 @@ impl View<'_> {
         members.filter(|id| !self.is_reachable(*id)).collect()
     }
 
+    /// The members that answer, if the cluster is compact.
+    pub fn compact_members(&self) -> Vec<NodeId> {
+        if !self.cx.control.is_compact() {
+            return Vec::new();
+        }
+        let members = self.cx.control.members().map(|(id, _)| id);
+        members.filter(|id| self.is_reachable(*id)).collect()
+    }
+
     /// The facts from which this node's Sentinel chooses.
     pub fn observation(&self) -> Observation {
         let Context { me, control, .. } = self.cx;
@@ -101,6 +110,7 @@ impl View<'_> {
             has_late_links: control.allows(Feature::Echoes)
                 && self.cx.peers.has_late_links(self.cx.now.instant),
             ranks: ranks.filter(|(id, _)| self.cx.is_fit(*id)).collect(),
+            is_compact: control.is_compact(),
             is_cut_off: self.is_cut_off(),
             is_losing_contact,
             is_ready: self.is_ready(),

@@ -33,8 +33,10 @@ impl View<'_> {
         let observed = self.observed();
         let resharding = Resharding::new(control, &observed);
         let rules = self.cx.config.shard_rules;
-        let shards_planned = if rules.is_some() && control.rebalancing == Rebalancing::On {
-            resharding.shards_planned()
+        let shards_planned = if let Some(rules) = rules
+            && control.rebalancing == Rebalancing::On
+        {
+            resharding.shards_planned() - resharding.merges_due(rules)
         } else {
             layout.planned_slots().shard_count()
         };
@@ -56,6 +58,8 @@ impl View<'_> {
             replicas_desired: control.replicas_desired,
             shards_total: layout.slots.shard_count(),
             shards_planned,
+            shards_min: control.shard_minimum(),
+            compact: control.is_compact(),
             migrations: layout.migrations.iter().map(migration_status).collect(),
             hot_slots,
             upgrade: control.upgrade_status(self.cx.time()),

@@ -5,14 +5,15 @@
 //! node serves by its own knowledge. It never overrules a choice that it cannot adopt, so a broken
 //! link between two nodes does not send clients back and forth.
 //!
-//! Nodes that `prefer-leaders` names are chosen first, and claim the buckets of the others.
+//! Nodes that `prefer-leaders` names are chosen first, and claim the buckets of the others. So is
+//! the chosen node of a compact cluster, until it is short of connections.
 
 #[cfg(test)]
 mod tests;
 
 use super::roles::Referrals;
 use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-use flotilla_protocol::sentinel::{Announcement, Bucket, Choice, Observation};
+use flotilla_protocol::sentinel::{Announcement, Bucket, Choice, Connections, Observation};
 use flotilla_types::failure_detection::SENTINEL_PAUSE_MIN;
 use flotilla_types::{IdMap, IdSet, Instant, NodeId, Rng};
 use std::cmp::Reverse;
@@ -28,6 +29,11 @@ const ANNOUNCEMENT_TIME: Duration = Duration::from_secs(4);
 const LOST_TIME: Duration = Duration::from_secs(20);
 /// A preferred node claims buckets after it has served and reached all members for this long.
 const STEADY_TIME: Duration = Duration::from_secs(20);
+/// A node is crowded if this share of its connections is in use. The rest is for the clients that
+/// connect before the Sentinels name other nodes.
+const CROWDED_PERCENT: u64 = 75;
+/// A node claims buckets only if the connections of all nodes would use at most this share.
+const CLAIM_PERCENT_MAX: u64 = 50;
 /// Within this time, each Sentinel that is reachable has been heard.
 const LEARN_TIME_MAX: Duration = Duration::from_millis(1500);
 const _: () = assert!(ANNOUNCE_INTERVAL.as_millis() < LEARN_TIME_MAX.as_millis());
@@ -37,6 +43,7 @@ pub(super) struct Directory {
     own: Announcement,
     peers: IdMap<NodeId, Peer>,
     pub(super) referrals: Referrals,
+    pub(super) connections: Connections,
     /// They are named only if no other node serves.
     avoided: Vec<NodeId>,
     /// See [`Observation::ranks`].
@@ -82,6 +89,20 @@ pub(super) struct Master {
     pub(super) address: String,
 }
 
+/// Of several nodes, a bucket gets the one with the highest value. All Sentinels must agree on it.
+fn affinity(bucket: Bucket, node: NodeId) -> u64 {
+    let salt = Rng::new(bucket.0.into()).next_u64();
+    Rng::new(node.0 ^ salt).next_u64()
+}
+
+fn exceeds(open: u64, percent: u64, max: u64) -> bool {
+    open.saturating_mul(100) > max.saturating_mul(percent)
+}
+
+fn is_crowded(sentinel: &Announcement) -> bool {
+    sentinel.connections.is_some_and(|own| exceeds(own.open, CROWDED_PERCENT, own.max))
+}
+
 /// All Sentinels must agree on this function.
 pub(super) fn bucket_of(client: IpAddr) -> Bucket {
     Bucket(Rng::new(crc32c::crc32c(&canonical(client).octets()).into()).below(BUCKETS) as u8)
@@ -110,6 +131,7 @@ impl Directory {
             observed: Instant::ZERO,
             first_observed: None,
             referrals: Referrals::default(),
+            connections: Connections::default(),
             was_ready: false,
             is_active: true,
             is_stopping: false,
@@ -194,6 +216,7 @@ impl Directory {
             self.phase,
             self.is_learning(),
             self.own.is_serving,
+            is_crowded(&self.own),
             self.own.choices.clone(),
             peers,
             self.avoided.clone(),
@@ -264,7 +287,11 @@ impl Directory {
             self.steady_since = now;
         }
         self.ranks.clone_from(&seen.ranks);
+        self.own.connections = seen.is_compact.then_some(self.connections);
         self.revise_choices();
+        if self.phase == Phase::Current && is_crowded(&self.own) {
+            self.share_buckets();
+        }
         if now >= self.steady_since + STEADY_TIME {
             self.steady_since = now;
             self.claim_buckets();
@@ -315,8 +342,6 @@ impl Directory {
 
     /// By rendezvous hashing, so Sentinels that choose at the same time choose the same node.
     fn choose_node(&self, bucket: Bucket) -> Option<NodeId> {
-        let salt = Rng::new(bucket.0.into()).next_u64();
-        let nodes = self.serving().map(|sentinel| sentinel.node);
         // If this node loses sight of its successor, the fault is probably its own again.
         let has_just_lost =
             self.chosen_at.get(&bucket).is_some_and(|at| self.observed < *at + LOST_TIME);
@@ -326,8 +351,11 @@ impl Directory {
                 && self.observed < peer.heard + ANNOUNCEMENT_TIME
         };
         let stands_back = self.has_late_links || (has_just_lost && self.peers().any(may_serve));
-        let nodes = nodes.filter(|node| *node != self.own.node || !stands_back);
-        nodes.max_by_key(|node| (Reverse(self.rank(*node)), Rng::new(node.0 ^ salt).next_u64()))
+        let candidates = self.serving().filter(|one| one.node != self.own.node || !stands_back);
+        let best = candidates.max_by_key(|one| {
+            (!is_crowded(one), Reverse(self.rank(one.node)), affinity(bucket, one.node))
+        });
+        best.map(|sentinel| sentinel.node)
     }
 
     fn rank(&self, node: NodeId) -> usize {
@@ -337,11 +365,35 @@ impl Directory {
     /// Buckets outlive their clients, so a preferred node would otherwise get no client after its
     /// first restart.
     fn claim_buckets(&mut self) {
+        if !self.has_room_for_all() {
+            return;
+        }
         let node = self.own.node;
         for (bucket, choice) in self.own.choices.clone() {
             if self.rank(node) < self.rank(choice.node) && self.choose_node(bucket) == Some(node) {
                 let epoch = choice.epoch.saturating_add(1);
                 self.own.choices.insert(bucket, Choice { epoch, node });
+            }
+        }
+    }
+
+    fn has_room_for_all(&self) -> bool {
+        let Some(own) = self.own.connections else { return true };
+        let of_peers = self.live_peers().filter_map(|peer| peer.connections);
+        let open = of_peers.fold(own.open, |sum, peer| sum.saturating_add(peer.open));
+        !exceeds(open, CLAIM_PERCENT_MAX, own.max)
+    }
+
+    /// Gives each bucket of this node to the node that it would have without ranks. There it stays,
+    /// so that a bucket that crowds any node does not keep moving.
+    fn share_buckets(&mut self) {
+        for (bucket, choice) in self.own.choices.clone() {
+            if choice.node == self.own.node
+                && let Some(usual) = self.serving().max_by_key(|one| affinity(bucket, one.node))
+                && !is_crowded(usual)
+            {
+                let next = Choice { epoch: choice.epoch.saturating_add(1), node: usual.node };
+                self.own.choices.insert(bucket, next);
             }
         }
     }

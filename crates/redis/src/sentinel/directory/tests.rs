@@ -10,6 +10,7 @@ struct Network {
     frozen: Option<u64>,
     avoided: Vec<NodeId>,
     ranks: IdMap<NodeId, usize>,
+    is_compact: bool,
     now: Instant,
 }
 
@@ -21,6 +22,7 @@ fn started(node: u64) -> Directory {
         redis_address: format!("n{node}:6379"),
         is_serving: false,
         referrals: Vec::new(),
+        connections: None,
         choices: IdMap::new(),
     })
 }
@@ -35,6 +37,7 @@ impl Network {
             frozen: None,
             avoided: Vec::new(),
             ranks: IdMap::new(),
+            is_compact: false,
             now: Instant::ZERO,
         };
         network.run(20);
@@ -62,6 +65,7 @@ impl Network {
                     has_late_links: false,
                     avoided: self.avoided.clone(),
                     ranks: self.ranks.clone(),
+                    is_compact: self.is_compact,
                     other_members: others.collect(),
                     is_losing_contact: false,
                     is_cut_off: linked.len() < unreachable.len(),
@@ -123,6 +127,61 @@ fn preferred_node_claims_buckets_only_while_it_reaches_all_members() {
     network.assert_all_answer(&[1; 64]);
     network.run(20);
     network.assert_all_answer(&[0; 64]);
+}
+
+impl Network {
+    /// Node 0 is the chosen one, and has all buckets.
+    fn compact() -> Network {
+        let mut network = Network::new(3);
+        network.is_compact = true;
+        network.ranks = (0..3).map(|node| (NodeId(node), node as usize)).collect();
+        network.run(210);
+        network.assert_all_answer(&[0; 64]);
+        network
+    }
+
+    /// Runs for a minute, while each node allows 1,000 connections. Returns the final connections
+    /// of each node, and the number of times that a bucket has moved.
+    fn run_with_clients(&mut self, clients_of: impl Fn(usize) -> u64) -> ([u64; 3], usize) {
+        let mut nodes = self.ask(0);
+        let mut open = [0; 3];
+        let mut moves = 0;
+        for _ in 0..600 {
+            open = [0; 3];
+            for (bucket, node) in nodes.iter().enumerate() {
+                open[*node as usize] += clients_of(bucket);
+            }
+            for (directory, open) in self.directories.iter_mut().zip(open) {
+                directory.connections = Connections { open, max: 1_000 };
+            }
+            self.run(1);
+            let before = std::mem::replace(&mut nodes, self.ask(0));
+            moves += before.iter().zip(&nodes).filter(|(old, new)| old != new).count();
+        }
+        self.assert_all_answer(&nodes);
+        (open, moves)
+    }
+}
+
+#[test]
+fn chosen_node_has_all_clients_only_while_they_fit() {
+    let mut network = Network::compact();
+    assert_eq!(network.run_with_clients(|_| 11), ([704, 0, 0], 0));
+    let (open, moves) = network.run_with_clients(|_| 12);
+    assert!(open.iter().all(|count| (100..400).contains(count)) && moves < 64, "{open:?} {moves}");
+    assert_eq!(network.run_with_clients(|_| 24).1, 0);
+    assert_eq!(network.run_with_clients(|_| 8).1, 0, "they would fit, but without a margin");
+    assert_eq!(network.run_with_clients(|_| 7).0, [448, 0, 0]);
+}
+
+#[test]
+fn bucket_that_crowds_any_node_moves_at_most_once() {
+    for large in 0..6 {
+        let clients_of = |bucket| if bucket == large { 900 } else { 0 };
+        let mut network = Network::compact();
+        network.run_with_clients(clients_of);
+        assert_eq!(network.run_with_clients(clients_of).1, 0);
+    }
 }
 
 #[test]
@@ -273,6 +332,7 @@ fn assert_stands_back(has_late_links: bool, time: Duration) {
     let seen = Observation {
         avoided: Vec::new(),
         ranks: IdMap::new(),
+        is_compact: false,
         has_late_links,
         other_members: (1..3).map(NodeId).collect(),
         unreachable: vec![NodeId(1), NodeId(2)],
