@@ -3,6 +3,7 @@
 use crate::checkers::Violation;
 use crate::clients::history::Moment;
 use crate::coverage::{Capability, Coverage};
+use crate::families::compact::{self, Growth};
 use crate::families::preference;
 use crate::scenario::{Family, Scenario};
 use crate::trace::Lines;
@@ -23,6 +24,7 @@ pub struct Outcome {
     pub family: Family,
     /// Added to each round trip between two nodes.
     pub round_trip: Duration,
+    pub growth: Growth,
     pub violation: Option<Violation>,
     /// Number of successful operations.
     pub acknowledged: u64,
@@ -102,6 +104,8 @@ pub fn run_seed(seed: u64, variant: Variant, lines: Lines) -> Outcome {
         scenario.grows = hosts > 1;
     }
     let family = scenario.family;
+    let may_be_compact = variant.size.is_none() && !variant.without_preference;
+    let is_compact = may_be_compact && compact::adapt(seed, &mut scenario);
     let preferred = preference::draw_names(seed, &scenario).filter(|_| !variant.without_preference);
     if preferred.is_some() {
         scenario.formats = Formats::SUPPORTED;
@@ -110,12 +114,16 @@ pub fn run_seed(seed: u64, variant: Variant, lines: Lines) -> Outcome {
     if let Some(names) = preferred {
         world.prefer_leaders(names);
     }
+    if is_compact {
+        world.grow_compact_cluster();
+    }
     let violation = guarded(|| world.run());
     let calls = world.calls.take().unwrap_or_default();
     Outcome {
         seed,
         family,
         round_trip: world.scenario.round_trip,
+        growth: world.growth,
         violation,
         acknowledged: world.history.acknowledged() + calls.acknowledged.get(),
         operations: world.history.operations().len() as u64 + calls.sent.get(),
@@ -151,11 +159,13 @@ pub fn shares(outcomes: &[Outcome]) -> String {
     format!(
         "families: {}\n\
          with Redis clients: {}; also with distance and the checker of availability: {}; \
-         also with clients of Sentinels: {}",
+         also with clients of Sentinels: {}\n\
+         with a compact cluster that grew: {}",
         families.join(", "),
         share(&|run| run.coverage.has_used(Capability::Call)),
         share(&is_distant),
         share(&|run| is_distant(run) && run.coverage.has_used(Capability::Sentinel)),
+        share(&|run| run.growth == Growth::Grown),
     )
 }
 

@@ -49,7 +49,7 @@ struct Arguments {
     /// Disable scrubs
     #[arg(long)]
     without_scrubs: bool,
-    /// Keep the leaders spread, also in the seeds that have a preferred node
+    /// Keep the leaders spread, also in the seeds that are compact or have a preferred node
     #[arg(long)]
     without_preference: bool,
     /// Print every event

@@ -104,6 +104,8 @@ pub struct Scenario {
     pub hosts: usize,
     /// Whether the others join during the run or immediately.
     pub grows: bool,
+    /// So many of the last machines do not start by themselves.
+    pub late_hosts: usize,
     pub shards: u32,
     pub replicas: u32,
     /// The format levels that the nodes support.
@@ -161,6 +163,7 @@ impl Scenario {
             plant,
             hosts,
             grows,
+            late_hosts: 0,
             shards,
             replicas: match rng.below(8) {
                 0 if plant.is_none() => 1,

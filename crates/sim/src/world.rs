@@ -18,6 +18,7 @@ use crate::clients::scans::PendingScan;
 use crate::clients::stale::PendingStaleRead;
 use crate::clients::workload::Workload;
 use crate::coverage::{Coverage, Fault};
+use crate::families::compact::Growth;
 use crate::families::move_kill::MoveKill;
 use crate::families::splits::Owners;
 use crate::feeds::Feeds;
@@ -41,6 +42,7 @@ use flotilla_storage::store::{RecentStore, SimulatedStore};
 use flotilla_types::{GroupId, ReplicaKey, Rng};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -95,6 +97,8 @@ pub enum SimEvent {
     Reshard,
     /// An operator asks for leaders on these nodes or zones.
     PreferLeaders(Vec<String>),
+    /// The next step in the life of a compact cluster.
+    Grow,
     /// The next fault starts.
     Fault,
     EndFault(Ending),
@@ -160,6 +164,7 @@ pub struct World {
     pub(crate) control_copies: ControlCopies,
     pub hashes: Hashes,
     pub(crate) owners: Owners,
+    pub(crate) growth: Growth,
     pub(crate) coverage: Coverage,
     pub trace: Trace,
     pub violation: Option<Violation>,
@@ -228,6 +233,7 @@ impl World {
             control_copies: ControlCopies::default(),
             hashes: Hashes::default(),
             owners: Owners::new(),
+            growth: Growth::default(),
             coverage: Coverage::default(),
             trace: Trace::new(lines),
             violation: None,
@@ -283,7 +289,9 @@ impl World {
             let span =
                 if scenario.grows { scenario.fault_time.as_millis() as u64 * 2 / 3 } else { 500 };
             let at = if number == 0 { 0 } else { rng.between(50, span.max(51)) };
-            self.schedule(Duration::from_millis(at), SimEvent::Start(number, 0));
+            if !self.late_hosts().contains(&number) {
+                self.schedule(Duration::from_millis(at), SimEvent::Start(number, 0));
+            }
         }
         for client in 0..scenario.workload.clients {
             self.schedule(
@@ -296,6 +304,10 @@ impl World {
         self.schedule(CONNECT_INTERVAL, SimEvent::Connect);
         self.schedule(Duration::ZERO, SimEvent::Probe);
         self.schedule(Duration::from_millis(1_500), SimEvent::Fault);
+    }
+
+    pub(crate) fn late_hosts(&self) -> Range<HostNumber> {
+        self.scenario.hosts - self.scenario.late_hosts..self.scenario.hosts
     }
 
     pub fn schedule(&mut self, after: Duration, event: SimEvent) {
@@ -382,6 +394,7 @@ impl World {
             SimEvent::Fault => self.fault(),
             SimEvent::Reshard => self.reshard(),
             SimEvent::PreferLeaders(names) => self.prefer_leaders(names),
+            SimEvent::Grow => self.grow_compact_cluster(),
             SimEvent::EndFault(ending) => self.end_fault(ending),
             SimEvent::KillVictims => self.kill_victims(),
             // The process has ended.

@@ -67,8 +67,9 @@ impl World {
             self.coverage.capability(Capability::Transaction, self.now);
         }
         // While shards split, only the keys of a slot are certain to share one.
-        let shards =
-            if self.scenario.family == Family::Split { SLOT_COUNT } else { self.scenario.shards };
+        let may_split =
+            self.scenario.family == Family::Split || self.scenario.node.shard_rules.is_some();
+        let shards = if may_split { SLOT_COUNT } else { self.scenario.shards };
         if let Err(violation) = self.bank.answer(order, reply, shards, self.now) {
             self.note_violation(violation);
         }

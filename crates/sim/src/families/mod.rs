@@ -1,5 +1,6 @@
 //! Runs that concentrate on one feature.
 
+pub mod compact;
 pub(crate) mod keys;
 pub mod move_kill;
 pub mod moves;

@@ -5,6 +5,7 @@ mod busy_keys;
 mod busy_move;
 mod catching_up;
 mod clock_jump;
+mod compact;
 mod contention;
 mod control_changes;
 mod dead_leader;

@@ -13,7 +13,11 @@ use std::rc::Rc;
 use std::time::Duration;
 
 pub(super) fn start(seed: u64, hosts: usize) -> World {
-    let mut world = World::new(seed, Scenario::quiet(hosts, 2), Lines::Dropped);
+    start_with(seed, Scenario::quiet(hosts, 2))
+}
+
+pub(super) fn start_with(seed: u64, scenario: Scenario) -> World {
+    let mut world = World::new(seed, scenario, Lines::Dropped);
     world.healed = true;
     world.load = Load::Nothing;
     world.calls = Some(Rc::new(Calls::with_sentinels()));
