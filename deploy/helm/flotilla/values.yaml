@@ -18,6 +18,7 @@ allowDegradedUpgrade: false
 stopWaitSeconds: 86400
 # These two apply only to a new cluster. With 5 replicas of each shard, it can lose 2 nodes.
 # After `flotilla cluster set-replicas`, enter that number here: the check of upgrades uses it.
+# One shard is usually the fastest on three nodes; later, use `flotilla cluster set-shards`.
 shards: 6
 replicasPerShard: 3
 

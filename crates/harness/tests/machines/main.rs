@@ -172,7 +172,7 @@ fn readme_commands(section: &str) -> Vec<String> {
 #[ignore = "needs root, iproute2, curl and redis-tools"]
 fn first_five_minutes_of_the_readme_work() {
     let mut machines = Machines::create(1);
-    machines.start(0, r#"env TMPDIR="$PWD" flotilla demo"#, "Ctrl-C");
+    machines.start(0, r#"env TMPDIR="$PWD" flotilla demo --shards 1"#, "Ctrl-C");
     for line in readme_commands("First five minutes") {
         let (command, comment) = line.split_once("  # ").unwrap_or((&line, ""));
         let (command, code) = match command.split_whitespace().take(2).collect::<Vec<_>>()[..] {

@@ -72,7 +72,7 @@ impl Site {
     #[track_caller]
     fn wait_healthy(&self) {
         for machine in 0..3 {
-            self.wait_for(machine, STATUS, "ok: 3 nodes, 6 shards: can lose any 1 node");
+            self.wait_for(machine, STATUS, "ok: 3 nodes, 1 shard: can lose any 1 node");
         }
     }
 
