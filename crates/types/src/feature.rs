@@ -102,6 +102,8 @@ pub enum Feature {
     SizedCopies,
     /// The pop of a woken client can have a route.
     RoutedPops,
+    /// The minimum number of shards can change, and a cluster with a minimum of one is compact.
+    ShardSetting,
 }
 
 impl Feature {
@@ -156,7 +158,7 @@ impl Feature {
             | Feature::BeyondQuotas
             | Feature::BrakeReports
             | Feature::CountedPoints => 5,
-            Feature::SizedCopies | Feature::RoutedPops => 6,
+            Feature::SizedCopies | Feature::RoutedPops | Feature::ShardSetting => 6,
         }
     }
 

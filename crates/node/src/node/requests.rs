@@ -147,6 +147,7 @@ impl Node {
         {
             self.handle_request(waiter, request);
         } else {
+            waiter.has_missed_slots = true;
             self.held.push(HeldRequest {
                 latest_start: cx.now.instant,
                 is_new: false,
@@ -189,6 +190,7 @@ fn feature_of(action: &AdminAction) -> Option<Feature> {
             Some(Feature::DatabaseSettings)
         }
         AdminAction::SetReplicas { .. } => Some(Feature::ReplicaSetting),
+        AdminAction::SetShards { .. } => Some(Feature::ShardSetting),
         AdminAction::PreferLeaders { .. } => Some(Feature::LeaderPreference),
         AdminAction::NoteArchive(_) | AdminAction::ForgetArchive { .. } => {
             Some(Feature::NamedArchives)
