@@ -62,12 +62,10 @@ impl Group {
             return;
         }
         let Some(end) = message.candidate_end() else { return };
-        let misses_leader = self.leader().is_none()
-            || self.raw.raft.election_elapsed >= self.config.election_ticks_min;
         self.distance.yielded.retain(|(then, _)| *then == term);
         let yields = match self.role() {
             RaftRole::Follower => {
-                misses_leader && end >= self.end() && self.distance.yielded.is_empty()
+                self.misses_leader() && end >= self.end() && self.distance.yielded.is_empty()
             }
             RaftRole::PreCandidate => (end, message.from()) > (self.end(), self.replica()),
             RaftRole::Candidate | RaftRole::Leader => false,

@@ -19,6 +19,7 @@ use crate::message::{Message, MessageKind, entry_from_raft, entry_of_raft, entry
 use crate::ready::Ready;
 use crate::snapshot::SnapshotMeta;
 use crate::status::RaftRole;
+use crate::succession::{Pace, Succession};
 use crate::unsure::Unsure;
 use crate::{membership, validate};
 use bytes::Bytes;
@@ -47,7 +48,7 @@ pub struct Group {
     pub(crate) raw: RawNode<EntryCache>,
     pub(crate) config: GroupConfig,
     pub(crate) membership: Membership,
-    timer: ElectionTimer,
+    pub(crate) timer: ElectionTimer,
     /// The hard state in the last `Ready` that had one.
     logged: HardState,
     /// Number of the last `Ready` that was taken.
@@ -61,8 +62,7 @@ pub struct Group {
     /// The leader's request to campaign and the tick of its arrival, kept until this replica may do
     /// so.
     pending_campaign: Option<(Message, u64)>,
-    /// The term of a campaign that has deposed this replica, and cannot win.
-    pub(crate) deposed_in_vain: Option<Term>,
+    pub(crate) succession: Succession,
     /// Snapshots that are being installed: number of the `Ready`, index.
     installing: VecDeque<(u64, u64)>,
     pub(crate) ticks: u64,
@@ -138,7 +138,7 @@ impl Group {
             vote_number: 0,
             log_number: 0,
             pending_campaign: None,
-            deposed_in_vain: None,
+            succession: Succession::default(),
             installing: VecDeque::new(),
             ticks: 0,
             stalled: IdMap::new(),
@@ -150,12 +150,12 @@ impl Group {
     }
 
     pub fn tick(&mut self) {
-        self.tick_with_timeout_factor(1);
+        self.tick_at(Pace::Usual);
     }
 
-    /// A tick for a replica that should not lead: its election timeout is three times as long.
+    /// A tick for a replica that should not lead: it lets the others campaign first.
     pub fn tick_patiently(&mut self) {
-        self.tick_with_timeout_factor(3);
+        self.tick_at(Pace::Patient);
     }
 
     /// Counts ticks that the node slept through. A follower that heard its leader meanwhile skips
@@ -168,7 +168,7 @@ impl Group {
         }
     }
 
-    fn tick_with_timeout_factor(&mut self, factor: usize) {
+    fn tick_at(&mut self, pace: Pace) {
         self.ticks += 1;
         if self.role() == RaftRole::Leader {
             let before = self.term_and_role();
@@ -178,19 +178,9 @@ impl Group {
             self.redraw_if_changed(before);
             return;
         }
-        let term = self.term();
-        self.deposed_in_vain.take_if(|then| *then != term || factor > 1);
-        let raft = &mut self.raw.raft;
-        raft.election_elapsed += 1;
-        // Without a leader, an election may be under way.
-        let travel = if raft.leader_id == INVALID_ID { self.distance.round_trip_ticks } else { 0 };
-        let is_due = self.timer.is_over(raft.election_elapsed.saturating_sub(travel) / factor)
-            || (self.deposed_in_vain.is_some() && raft.leader_id == INVALID_ID);
-        if is_due && self.may_campaign() {
-            self.deposed_in_vain = None;
-            self.raw.raft.election_elapsed = 0;
-            self.timer.redraw();
-            self.hup();
+        self.raw.raft.election_elapsed += 1;
+        if self.tick_succession(pace) && self.may_campaign() {
+            self.campaign_when_due();
         }
     }
 
@@ -203,7 +193,7 @@ impl Group {
         }
     }
 
-    fn hup(&mut self) {
+    pub(crate) fn hup(&mut self) {
         assert!(self.log_number <= self.number_persisted, "a candidate has synced its log");
         let before = self.term_and_role();
         // The library may ignore this, for example because of an unapplied membership change.
@@ -246,17 +236,21 @@ impl Group {
             return Ok(());
         }
         let before = self.term_and_role();
+        let sign = self.read_sign(&message);
         self.yield_to_rival(&message);
         let from = message.from();
         let snapshot = message.snapshot_meta();
-        let transfer_before = self.before_step_of(&message);
+        let had_target_caught_up = self.has_target_caught_up();
         let result = match message.kind() {
             MessageKind::AppendAnswer => self.step_append_answer(message),
             MessageKind::HeartbeatAnswer => self.step_heartbeat_answer(message),
             _ => self.raw.step(message.0),
         };
         self.redraw_if_changed(before);
-        self.time_transfer(transfer_before);
+        self.note_sign(sign);
+        if !had_target_caught_up {
+            self.time_transfer();
+        }
         // The library uses the membership of a snapshot before the snapshot is installed.
         if let Some(meta) = snapshot
             && let Some(pending) = self.raw.raft.snap()
@@ -276,6 +270,7 @@ impl Group {
         if self.term_and_role() != before {
             self.timer.redraw();
             self.distance.begin_grace();
+            self.succession.cancel_plan();
         }
     }
 

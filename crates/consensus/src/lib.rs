@@ -35,6 +35,7 @@ mod read;
 mod ready;
 mod snapshot;
 mod status;
+mod succession;
 mod transfer;
 mod unsure;
 mod validate;

@@ -37,6 +37,7 @@ mod slow_hosts;
 mod small_disks;
 mod stale_reads;
 mod steady_clients;
+mod succession;
 mod traffic;
 mod transactions;
 mod unsure;

@@ -27,6 +27,17 @@ impl Replica {
         own != Fitness::Fit && voters.any(|node| cx.fitness(*node) > own)
     }
 
+    /// The voter that campaigns first when the leader's process has ended: one of the fittest, and
+    /// of these a preferred one.
+    fn choose_candidate(&self, lost: NodeId, cx: &Context) -> Option<NodeId> {
+        let voters = self.group.membership().voters.values().copied();
+        let survivors = voters.filter(|node| *node != lost && cx.is_reachable(*node));
+        let best = survivors.clone().map(|node| cx.fitness(node)).max()?;
+        let fittest = survivors.filter(|node| cx.fitness(*node) == best);
+        let nodes = cx.control.most_preferred(fittest.clone()).unwrap_or_else(|| fittest.collect());
+        Some(nodes[self.key().group.0 as usize % nodes.len()])
+    }
+
     /// Forgets the leader if its process has ended, and returns its node. A replica with a leader
     /// grants no votes.
     pub(crate) fn forget_dead_leader(&mut self, cx: &Context) -> Option<NodeId> {
@@ -84,7 +95,8 @@ impl Shards {
     }
 
     /// Followers do not wait for a leader whose process has ended. They forget it, and one of them
-    /// campaigns, a different one for each group. Pre-votes and votes decide as always.
+    /// campaigns, a different one for each group. The others follow if it does not, or if it lacks
+    /// their entries. Pre-votes and votes decide as always.
     pub(in crate::shards) fn replace_dead_leaders(&mut self, cx: &Context) {
         let me = cx.me;
         self.replicas.update_each(|replica| {
@@ -93,16 +105,11 @@ impl Shards {
             }
             let is_chosen = match replica.forget_dead_leader(cx) {
                 Some(lost) => {
-                    let voters = replica.group.membership().voters.values().copied();
-                    let mut survivors: Vec<NodeId> = voters.filter(|node| *node != lost).collect();
-                    let has_no_verdict = |node: &NodeId| !cx.control.verdicts.avoids(*node);
-                    if survivors.iter().any(has_no_verdict) {
-                        survivors.retain(has_no_verdict);
+                    let is_chosen = replica.choose_candidate(lost, cx) == Some(me);
+                    if !is_chosen {
+                        replica.group.stand_by();
                     }
-                    let fit = survivors.iter().copied().filter(|node| cx.is_fit(*node));
-                    let survivors = cx.control.most_preferred(fit).unwrap_or(survivors);
-                    let number = replica.key().group.0 as usize;
-                    !survivors.is_empty() && survivors[number % survivors.len()] == me
+                    is_chosen
                 }
                 // Its last attempt had no result. Without a quorum, the election timeout follows.
                 None => replica.election.may_repeat_campaign(cx.now.instant),

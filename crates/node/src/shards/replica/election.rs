@@ -76,10 +76,6 @@ impl Election {
         self.campaign_at = Some(now + LOST_LEADER_GRACE);
     }
 
-    pub(crate) fn campaign_at_next_tick(&mut self, now: Instant) {
-        self.campaign_at = Some(now);
-    }
-
     /// Returns whether a campaign was planned.
     pub(crate) fn cancel_campaign(&mut self) -> bool {
         self.campaign_at.take().is_some()

@@ -191,8 +191,7 @@ impl Shards {
         if message.is_snapshot() {
             return; // Valid only with its last chunk of rows.
         }
-        let candidate_end = message.candidate_end();
-        if candidate_end.is_some() {
+        if message.kind() == MessageKind::PreVote {
             // At a distance, replicas let a rival go first. This one would not even get the answer.
             if cx.peers.latency_max() >= TICK && !cx.is_reachable(from) {
                 return;
@@ -222,15 +221,6 @@ impl Shards {
             && replica.group.progress(sender).is_some_and(|progress| progress.matched > commit)
         {
             self.fast_followers.note_needed_ack(from);
-        }
-        // It refuses the candidate, which lacks some of its entries. Without a third voter, no
-        // other can win.
-        if let Some(end) = candidate_end
-            && replica.group.leader().is_none()
-            && end < replica.group.end()
-            && cx.peers.degraded(cx.me, cx.now.instant).is_none()
-        {
-            replica.election.campaign_at_next_tick(cx.now.instant);
         }
         if replica.has_work() {
             self.replicas.mark_dirty(group);
