@@ -17,7 +17,7 @@ use flotilla_api::redis::Value;
 use flotilla_local_cluster::cluster::Cluster;
 use flotilla_local_cluster::operator::shard_of;
 use flotilla_local_cluster::polling::wait_for;
-use flotilla_protocol::status::{ClusterStatus, ShardStatus};
+use flotilla_protocol::status::{ClusterStatus, NodeStatus, ShardStatus};
 use std::cell::Cell;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -26,6 +26,9 @@ use tokio::time::sleep;
 
 /// The longest pause in a freeze, as a multiple of the time until the next leaders are elected.
 const PAUSE_RATIO_MAX: f64 = 2.0;
+/// A leadership returns to a restarted node within this time.
+const LEADER_RETURN_TIME: Duration = Duration::from_secs(5);
+const CHOICES_MAX: usize = 3;
 const TAGS_TRIED_MAX: usize = 1 << 20;
 
 struct Run<'a> {
@@ -44,9 +47,6 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
     ensure!(options.clients >= KINDS.len(), "--clients must be at least {}", KINDS.len());
     let cluster = Cluster::start(&context.binary, context.redis_specs()?).await?;
     let view = cluster.operator().wait_balanced(options.nodes, options.settle_time_max).await?;
-    // Leaders avoid a node that fails repeatedly, but each fault of this run must hit a leader.
-    let path = "/v1/cluster/avoid-slow-nodes?on=false";
-    cluster.operator().send_until("POST", path, &[200], options.settle_time_max).await?;
     let shared = Rc::new(Shared {
         tags: view.shards.iter().map(|shard| tag_in(&view, shard)).collect::<Result<_, _>>()?,
         http_addresses: cluster.addresses(),
@@ -108,6 +108,16 @@ fn tag_in(view: &ClusterStatus, shard: &ShardStatus) -> anyhow::Result<String> {
     let mut tags = (0..TAGS_TRIED_MAX).map(|number| format!("{{{number}}}"));
     tags.find(|tag| shard_of(view, tag).is_some_and(|found| found.id == shard.id))
         .with_context(|| format!("found no key for {}", shard.id))
+}
+
+fn is_avoided(node: &NodeStatus) -> bool {
+    node.verdict.as_ref().is_some_and(|verdict| verdict.avoided)
+}
+
+fn are_leaders_placed(view: &ClusterStatus) -> bool {
+    let fit = || view.members().filter(|node| !is_avoided(node)).map(|node| node.leaders);
+    let is_even = fit().max().zip(fit().min()).is_some_and(|(most, fewest)| most - fewest <= 1);
+    is_even && fit().sum::<u64>() == view.shards.len() as u64
 }
 
 async fn check_celery(mut celery: Queue, options: &Options) -> anyhow::Result<String> {
@@ -195,6 +205,19 @@ impl Run<'_> {
     /// Chooses a leader, and waits until the clients have left it. Also returns the tags of the
     /// shards that it leads.
     async fn choose_victim(&mut self, round: usize) -> anyhow::Result<(usize, Vec<String>)> {
+        for _ in 0..CHOICES_MAX {
+            if let Some(chosen) = self.try_candidates(round).await? {
+                return Ok(chosen);
+            }
+        }
+        anyhow::bail!("no node that may fail leads a shard")
+    }
+
+    /// `None` if the leaders have moved meanwhile, as after a new verdict.
+    async fn try_candidates(
+        &mut self,
+        round: usize,
+    ) -> anyhow::Result<Option<(usize, Vec<String>)>> {
         let mut operator = self.cluster.operator();
         for victim in self.candidates(round).await? {
             if self.options.prefer_leaders {
@@ -203,7 +226,9 @@ impl Run<'_> {
             }
             self.shared.victim.set(victim);
             self.wait_for_all_keys().await?;
-            if self.celery_node.is_some() && self.celery_hits == 0 {
+            // A single shard may have its leader on the node that never fails.
+            if self.celery_node.is_some() && (self.celery_hits == 0 || self.shared.tags.len() == 1)
+            {
                 self.give_celery_queue_to(victim).await?;
             }
             let view = operator.view().await?;
@@ -215,27 +240,43 @@ impl Run<'_> {
             if !tags.is_empty() {
                 self.celery_hits += usize::from(leads(PLAIN_CELERY.key));
                 self.shared.longest_pause.take();
-                return Ok((victim, tags));
+                return Ok(Some((victim, tags)));
             }
         }
-        anyhow::bail!("no node that may fail leads a shard: raise --shards")
+        Ok(None)
     }
 
-    /// The nodes that may fail next, in order.
+    /// The nodes that may fail next, in order. Each fault must hit a leader, so this waits until
+    /// the leaders have left the nodes with a verdict, and have returned to the others.
     async fn candidates(&self, round: usize) -> anyhow::Result<Vec<usize>> {
         let nodes = self.cluster.size();
-        let starting_at = |first: usize| (first..first + nodes).map(move |node| node % nodes);
-        if self.options.prefer_leaders {
-            // The preference chooses the leader, so the nodes can take turns.
-            let next = starting_at(self.shared.victim.get() + 1);
-            return Ok(next.filter(|node| Some(*node) != self.celery_node).collect());
-        }
-        self.cluster.operator().wait_balanced(nodes, self.options.settle_time_max).await?;
-        let mut candidates: Vec<usize> = starting_at(round).collect();
-        if let Some(spared) = self.celery_node {
+        let may_fail = |view: &ClusterStatus, node: usize| {
+            let is_fit = |one: &NodeStatus| one.name == self.cluster.name(node) && !is_avoided(one);
+            Some(node) != self.celery_node && view.members().any(is_fit)
+        };
+        let last_election = Cell::new((0, Instant::now()));
+        let is_ready = |view: &ClusterStatus| {
+            let terms = view.shards.iter().map(|shard| shard.term).sum();
+            if terms != last_election.get().0 {
+                last_election.set((terms, Instant::now()));
+            }
+            // With fewer shards than nodes, even counts do not show that the leaders stay.
+            let may_move =
+                view.shards.len() < nodes && last_election.get().1.elapsed() < LEADER_RETURN_TIME;
+            view.is_settled()
+                && !may_move
+                && (self.options.prefer_leaders || are_leaders_placed(view))
+                && (0..nodes).any(|node| may_fail(view, node))
+        };
+        let view = self.cluster.operator().wait_until(self.options.settle_time_max, is_ready).await;
+        let view = view.context("no node without a verdict may fail, or leaders do not settle")?;
+        // The preference chooses the leader, so the nodes can take turns.
+        let first = if self.options.prefer_leaders { self.shared.victim.get() + 1 } else { round };
+        let mut candidates: Vec<usize> = (first..first + nodes).map(|node| node % nodes).collect();
+        if self.celery_node.is_some() && !self.options.prefer_leaders {
             candidates.insert(0, self.cluster.leader_of(PLAIN_CELERY.key).await?);
-            candidates.retain(|node| *node != spared);
         }
+        candidates.retain(|node| may_fail(&view, *node));
         Ok(candidates)
     }
 
