@@ -10,6 +10,7 @@
 //! | `bookmark` | how far a reader has come |
 //! | `watch` | the events of a watch |
 //! | `backup`, `block`, `restore` | a watch of all keys that ends; its file; the way back |
+//! | `slot_sizes` | where an empty cluster splits for a restore |
 //! | [`archive`] | the files of a backup that does not end |
 //! | `histories` | whether keys were created since some moment, for `WATCH` |
 //! | `collection_copy` | the rows of one collection, for exports |
@@ -22,6 +23,7 @@ mod collection_copy;
 mod histories;
 mod reader;
 mod restore;
+mod slot_sizes;
 #[cfg(test)]
 mod tests;
 mod watch;
@@ -32,6 +34,7 @@ pub use bookmark::ShardCursor;
 pub use collection_copy::CollectionCopy;
 pub use histories::Histories;
 pub use restore::{FileLoad, FileStep, Phase, Progress, Restore};
+pub use slot_sizes::SlotSizes;
 pub use watch::{Watch, WatchEvent};
 
 use flotilla_gateway::{Gateway, requests};

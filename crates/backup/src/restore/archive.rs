@@ -2,6 +2,7 @@
 //! cluster that has most of the files.
 
 use super::loader::{Loader, is_conflict, last_reachable, verify};
+use super::splits::split_if_empty;
 use super::{RestoreArgs, STALL_TIME_MAX, inspection, serves_no_keys, standby, without_archive};
 use crate::backup::progress_bar;
 use crate::points::{find, format_time};
@@ -246,6 +247,9 @@ impl PointRestore<'_> {
         let archive = &self.loader.archive;
         let mut plan = archive.plan(progress, point).await?;
         let bytes = verify(archive, &mut plan).await?;
+        if let Some(sizes) = &plan.sizes {
+            split_if_empty(&self.loader.nodes, sizes, self.args.shard_bytes_max).await;
+        }
         self.may_be_closed = true;
         self.loader.load(&plan, Phase::Loading, &progress_bar(Some(bytes), "restoring")).await?;
         self.has_begun = true;

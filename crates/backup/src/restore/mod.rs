@@ -7,6 +7,7 @@ mod loader;
 mod options;
 mod settings;
 pub(crate) mod source;
+mod splits;
 mod standby;
 mod without_archive;
 
@@ -24,9 +25,9 @@ use flotilla_console::failover::Failover;
 use flotilla_console::output::print_line;
 use flotilla_console::resume::interruption;
 use flotilla_console::{CommandError, Target, block_on};
-use flotilla_feed::{End, Phase};
+use flotilla_feed::{End, Phase, SlotSizes};
 use flotilla_input::refuse_redis_directory;
-use flotilla_types::{Feature, Space, Timestamp};
+use flotilla_types::{ByteSize, Feature, Space, Timestamp};
 use options::ArchiveOptions;
 use source::Source;
 use std::cell::Cell;
@@ -50,6 +51,10 @@ pub struct RestoreArgs {
     /// How long to retry without progress. A pipe cannot be retried.
     #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "60s")]
     retry_for: Duration,
+    /// First split the shards of the empty cluster until each gets at most this much. 0: do not
+    /// split.
+    #[arg(long, value_name = "SIZE", default_value = "1GiB")]
+    shard_bytes_max: ByteSize,
     /// Print the result as JSON.
     #[arg(long)]
     json: bool,
@@ -84,9 +89,14 @@ impl RestoreArgs {
         }
         let can_repeat = object.is_some() || self.file != Path::new("-") && self.file.is_file();
         let mut feature = None;
+        let mut sizes = None;
         if can_repeat {
             let mut source = Source::open(&self.file, "verifying")?;
-            source.verify()?;
+            let sizes = sizes.insert(SlotSizes::default());
+            source.read(&mut |block| {
+                sizes.note(&block);
+                Ok(())
+            })?;
             feature = source.newest_feature;
         }
         let mut nodes = Failover::new(&self.target, STALL_TIME_MAX, self.retry_for).await?;
@@ -96,6 +106,10 @@ impl RestoreArgs {
             return Err(anyhow!(feature.refusal("this backup")).into());
         }
         self.target.warn_about_caches(None).await;
+        match &sizes {
+            Some(sizes) => splits::split_if_empty(&nodes, sizes, self.shard_bytes_max).await,
+            None => splits::warn_of_unknown_size(self.shard_bytes_max),
+        }
         let interruption = interruption()?;
         let has_sent = Cell::new(false);
         let result = tokio::select! {

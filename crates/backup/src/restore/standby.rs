@@ -4,6 +4,7 @@
 use super::archive::add_advice;
 use super::delay::Delay;
 use super::loader::{Loader, is_conflict, verify};
+use super::splits::split_if_empty;
 use super::{RestoreArgs, serves_no_keys};
 use crate::backup::progress_bar;
 use crate::points::{format_time, point_event};
@@ -197,11 +198,14 @@ impl Standby<'_> {
             Err(ArchiveError::Passed) => return Ok(Turn::Idle),
             result => result?,
         };
-        // A single file is verified when it is read.
+        // A single further file is verified when it is read.
         let bar = match plan.files.len() {
-            1 => ProgressBar::hidden(),
+            1 if plan.sizes.is_none() => ProgressBar::hidden(),
             _ => progress_bar(Some(verify(archive, &mut plan).await?), "loading"),
         };
+        if let Some(sizes) = &plan.sizes {
+            split_if_empty(&self.loader.nodes, sizes, self.args.shard_bytes_max).await;
+        }
         let file = self.loader.load(&plan, Phase::Loading, &bar).await?;
         self.note_loaded(&file)?;
         self.record().await;

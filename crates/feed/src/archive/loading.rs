@@ -2,6 +2,7 @@
 
 use super::packing::hash_of;
 use super::{Archive, ArchiveError, ArchiveFile, FileName, Files, Plan, Unpacker};
+use crate::SlotSizes;
 use crate::{Block, FileStep, Phase};
 use bytes::Bytes;
 use flotilla_protocol::watch::ChangeKind;
@@ -41,8 +42,8 @@ impl Outdated {
 }
 
 impl<F: Files> Archive<F> {
-    /// Verifies the files, and finds their outdated rows. A cluster that began with an incomplete
-    /// plan would be stuck between two points. Reports the size of each file.
+    /// Verifies the files, and finds their outdated rows and their sizes. A cluster that began with
+    /// an incomplete plan would be stuck between two points. Reports the size of each file.
     pub async fn prepare(
         &self,
         plan: &mut Plan,
@@ -51,16 +52,27 @@ impl<F: Files> Archive<F> {
         let target = plan.restore_with_target.and(plan.files.last().copied()).or(plan.target);
         let needed = plan.loaded + 1..=target.map_or(0, FileName::ordinal);
         let mut outdated = Outdated::default();
+        let mut sizes = plan.sizes.as_ref().map(|_| SlotSizes::default());
         let mut unpacker = Unpacker::for_keys(&self.0);
         let survey = async |file: ArchiveFile| {
             on_file(file.bytes);
             let name = file.header.name;
-            if !needed.contains(&name.ordinal()) {
+            let is_needed = needed.contains(&name.ordinal());
+            if !is_needed && sizes.is_none() {
                 return Ok(());
             }
-            self.unpack(&mut unpacker, &file, &mut |block| outdated.note(name, &block)).await
+            let mut note = |block| {
+                if is_needed {
+                    outdated.note(name, &block);
+                }
+                if let Some(sizes) = &mut sizes {
+                    sizes.note(&block);
+                }
+            };
+            self.unpack(&mut unpacker, &file, &mut note).await
         };
         self.verify(plan, survey).await?;
+        plan.sizes = sizes;
         match plan.restore_with_target.take() {
             // For a small gain, an interrupted restore should rather be free to end earlier.
             Some(_) if outdated.repeated_bytes <= outdated.new_bytes => return Ok(()),

@@ -8,6 +8,7 @@ use super::LOG_DIRECTORY;
 use super::name::NUMBER_END;
 use super::{Archive, ArchiveError, FileName, Files, Header, Point};
 use super::{ArchiveFile, Outdated};
+use crate::SlotSizes;
 use crate::restore::{Phase, Progress};
 use flotilla_types::Timestamp;
 use futures_util::StreamExt;
@@ -28,6 +29,8 @@ pub struct Plan {
     pub(super) loaded: u64,
     /// Ends with the file of the point, even if that is loaded.
     pub files: Vec<FileName>,
+    /// Only for a restore that has not begun. [`Archive::prepare`] fills it.
+    pub sizes: Option<SlotSizes>,
 }
 
 impl Plan {
@@ -35,7 +38,13 @@ impl Plan {
     #[must_use]
     pub fn rest(&self) -> Plan {
         let last = *self.files.last().expect("a plan has the file of its point");
-        Plan { loaded: last.ordinal(), files: vec![last], outdated: Outdated::default(), ..*self }
+        Plan {
+            loaded: last.ordinal(),
+            files: vec![last],
+            outdated: Outdated::default(),
+            sizes: None,
+            ..*self
+        }
     }
 }
 
@@ -96,6 +105,7 @@ impl<F: Files> Archive<F> {
         let progress = progress.filter(|progress| progress.phase != Phase::Done);
         // Release 0.4.0 knows no targets, but it cannot read a chain either.
         let may_choose = progress.is_none() && chain_start.is_some();
+        let sizes = progress.is_none().then(SlotSizes::default);
         let progress = progress.unwrap_or(Progress {
             began: Timestamp(0),
             restore: archive.wrapping_add(point.base.first_point),
@@ -130,6 +140,7 @@ impl<F: Files> Archive<F> {
             target: target.map(FileName::Log),
             restore_with_target: (may_choose && is_valid).then_some(with_target),
             outdated: Outdated::default(),
+            sizes,
             loaded,
             files,
         })

@@ -12,6 +12,7 @@ mod retention;
 mod s3;
 mod seaweedfs;
 mod site;
+mod splits;
 mod standby;
 mod targets;
 mod upkeep;
