@@ -21,7 +21,7 @@ pub struct GroupConfig {
     pub committed_bytes_per_ready_max: u64,
     /// Bytes of entries in one message. A message may always have one entry.
     pub message_bytes_max: u64,
-    /// Messages with entries in flight to one follower.
+    /// Messages with entries in flight to one follower, times the limit factor.
     pub inflight_messages_max: usize,
     /// Bytes of entries in flight to one follower. One larger entry may be in flight alone.
     pub inflight_bytes_max: usize,

@@ -8,7 +8,7 @@
 use crate::Group;
 use crate::entry_cache::{ENTRY_OVERHEAD, entry_bytes};
 use crate::message::Message;
-use flotilla_types::{LogIndex, NodeId, ReplicaId};
+use flotilla_types::{LimitFactor, LogIndex, NodeId, ReplicaId};
 use raft::{ProgressState, StateRole};
 
 /// Deferring more bytes for a follower would save nothing: the cost per message no longer matters.
@@ -50,6 +50,15 @@ impl Group {
         if raft.state == StateRole::Leader { raft.prs().get(replica) } else { None }
     }
 
+    /// Raises the number of messages in flight. Each rewrite needs an entry of its own.
+    pub fn set_limit_factor(&mut self, factor: LimitFactor) {
+        self.limit_factor = factor;
+    }
+
+    fn inflight_messages_max(&self) -> usize {
+        self.limit_factor.times(self.config.inflight_messages_max)
+    }
+
     /// Closes a follower's window if the library could send more than `inflight_bytes_max`.
     fn limit_window(&mut self, follower: u64) {
         let Some(matched) = self.raw.raft.prs().get(follower).map(|progress| progress.matched)
@@ -57,7 +66,7 @@ impl Group {
             return;
         };
         let fits = self.bytes_after(matched) <= self.config.inflight_bytes_max;
-        let window = if fits { self.config.inflight_messages_max } else { 0 };
+        let window = if fits { self.inflight_messages_max() } else { 0 };
         self.raw.raft.adjust_max_inflight_msgs(follower, window);
     }
 
@@ -207,7 +216,7 @@ impl Group {
     /// Sends entries to a follower until its window is full. An empty window has room for any
     /// entry.
     pub(crate) fn send_entries(&mut self, follower: u64) {
-        let messages_max = self.config.inflight_messages_max;
+        let messages_max = self.inflight_messages_max();
         loop {
             let raft = &self.raw.raft;
             let Some(progress) = self.tracked(follower) else { return };

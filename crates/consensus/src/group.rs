@@ -24,8 +24,8 @@ use crate::unsure::Unsure;
 use crate::{membership, validate};
 use bytes::Bytes;
 use flotilla_types::{
-    Entry, EntryKind, HardState, IdMap, LogIndex, Membership, MembershipChange, NodeId, ReplicaId,
-    Rng, Term,
+    Entry, EntryKind, HardState, IdMap, LimitFactor, LogIndex, Membership, MembershipChange,
+    NodeId, ReplicaId, Rng, Term,
 };
 use raft::eraftpb::{self, EntryType};
 use raft::{Changer, INVALID_ID, RaftState, RawNode, SnapshotStatus, StateRole};
@@ -74,6 +74,7 @@ pub struct Group {
     pub(crate) last_index_at_tick: u64,
     pub(crate) unsure: Option<Unsure>,
     pub(crate) distance: Distance,
+    pub(crate) limit_factor: LimitFactor,
 }
 
 impl Group {
@@ -146,6 +147,7 @@ impl Group {
             last_index_at_tick: 0,
             unsure: None,
             distance: Distance::default(),
+            limit_factor: LimitFactor::ONE,
         })
     }
 

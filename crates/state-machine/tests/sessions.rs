@@ -9,15 +9,16 @@ use flotilla_protocol::transaction::{
     Decision, Part, Prepare, ShardReply, ShardWrite, TransactionId,
 };
 use flotilla_state_machine::{
-    Applier, GroupApplied, GroupApply, MutationBatch, REMOVALS_MAX, ReplicaState,
+    Applier, GroupApplied, GroupApply, MutationBatch, RECORDS_MAX, REMOVALS_MAX, RETENTION_MS,
+    ReplicaState,
 };
 use flotilla_storage::store::layout::{CHECKSUM_BYTES, GENERATION_PREFIX_BYTES, RowKind};
 use flotilla_storage::store::{SimulatedStore, StateStore, StoreView};
 use flotilla_types::wire::Reader;
 use flotilla_types::{
-    Change, Check, Edit, Entry, EntryKind, Expected, GroupId, KeptReply, Key, LogIndex, Membership,
-    Mutation, NodeId, Operation, ReplicaId, ReplicaKey, Rng, Term, Timestamp, Transaction, Ttl,
-    Version, WriteTicket,
+    Change, Check, Edit, Entry, EntryKind, Expected, GroupId, KeptReply, Key, LimitFactor,
+    LogIndex, Membership, Mutation, MutationResult, NodeId, Operation, ReplicaId, ReplicaKey,
+    RequestId, Rng, Slots, Term, Timestamp, Transaction, Ttl, Version, WriteRefusal, WriteTicket,
 };
 use std::ops::ControlFlow;
 
@@ -311,6 +312,72 @@ fn absent_key_counts_as_written_exactly_if_it_had_a_later_row() {
     assert!(shard.is_absent_since("expired before", watched_at));
     shard.apply(None, &run(come_and_go("other", 2)));
     assert!(!shard.is_absent_since("removed", watched_at), "its removal is forgotten");
+}
+
+fn batch_of_only_shard() -> MutationBatch {
+    let mut batch = MutationBatch::default();
+    batch.set_format_level(6);
+    batch.set_limit_factor(LimitFactor::of(Slots::ALL));
+    batch
+}
+
+#[test]
+fn only_shard_remembers_the_removals_of_six_until_its_factor_falls() {
+    let wide_entry = |step: ShardWrite| {
+        let mut batch = batch_of_only_shard();
+        assert!(batch.push_step(&step));
+        batch.finish(Timestamp(1))
+    };
+    let [mut leader, mut follower] = [Shard::new(), Shard::new()];
+    let watched_at = leader.version();
+    let checks = vec![Check { key: key("never"), expected: Expected::AbsentSince(watched_at) }];
+    let transaction = Transaction { checks, ..Transaction::default() };
+    let check = ShardWrite::Run(Part { transaction, ..Part::default() });
+    let narrow_check = entry(None, &check, Timestamp(1));
+    let entries = [
+        wide_entry(run(come_and_go("other", 6 * REMOVALS_MAX))),
+        wide_entry(check),
+        narrow_check.clone(),
+        narrow_check,
+    ];
+    let mut succeeded = Vec::new();
+    for entry in entries.chunks(1) {
+        let reply = leader.apply_all(entry, true).answers.remove(0).2.remove(0);
+        succeeded.push(matches!(reply, Reply::Transaction(result) if result.succeeded));
+        leader.restart();
+    }
+    assert_eq!(succeeded, [true, true, true, false]);
+    follower.apply_all(&entries, false);
+    assert!(leader.rows() == follower.rows());
+}
+
+/// Six shards sustain six times 290 per second.
+#[test]
+#[ignore = "long"]
+fn only_shard_sustains_the_idempotency_keys_of_six() {
+    const PER_ENTRY: u64 = 870;
+    let mut shard = Shard::new();
+    let mut next_id = 0;
+    let mut refusals_at = |clock_ms: u64| {
+        let mut batch = batch_of_only_shard();
+        for _ in 0..PER_ENTRY {
+            next_id += 1;
+            let request_id = Some(RequestId(next_id));
+            assert!(
+                batch.push(&Mutation { request_id, ..Mutation::new(key("a"), Change::Delete) })
+            );
+        }
+        let replies =
+            shard.apply_all(&[batch.finish(Timestamp(clock_ms))], true).answers.remove(0).2;
+        let full = Reply::Written(MutationResult::Refused(WriteRefusal::TableFull));
+        replies.iter().filter(|reply| **reply == full).count()
+    };
+    let end_ms = RETENTION_MS + 60_000;
+    for clock_ms in (0..=end_ms).step_by(500) {
+        assert_eq!(refusals_at(clock_ms), 0, "at {clock_ms} ms");
+    }
+    let spare = 6 * RECORDS_MAX as u64 - PER_ENTRY * RETENTION_MS / 500;
+    assert!((0..spare / PER_ENTRY + 2).any(|_| refusals_at(end_ms) > 0), "it has no limit");
 }
 
 #[test]

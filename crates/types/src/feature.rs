@@ -100,6 +100,8 @@ pub enum Feature {
     CountedPoints,
     /// A snapshot names its size, and nodes report the copies that do not fit on their disks.
     SizedCopies,
+    /// Entries raise the limits of a shard with many slots.
+    LimitFactors,
 }
 
 impl Feature {
@@ -154,7 +156,7 @@ impl Feature {
             | Feature::BeyondQuotas
             | Feature::BrakeReports
             | Feature::CountedPoints => 5,
-            Feature::SizedCopies => 6,
+            Feature::SizedCopies | Feature::LimitFactors => 6,
         }
     }
 

@@ -18,6 +18,7 @@ mod id_map;
 mod key;
 mod key_head;
 mod key_range;
+mod limit_factor;
 mod listed;
 mod membership;
 mod mutation;
@@ -55,6 +56,7 @@ pub use key::{
 };
 pub use key_head::{CHUNK_BYTES, INLINE_VALUE_BYTES_MAX, KeyHead};
 pub use key_range::KeyRange;
+pub use limit_factor::LimitFactor;
 pub use membership::{Member, MemberStep, Membership, MembershipChange, Role};
 pub use mutation::{Change, Mutation, MutationResult, RequestId, WriteRefusal};
 pub use outcome::Outcome;

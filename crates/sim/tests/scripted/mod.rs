@@ -19,6 +19,7 @@ mod lost_quorum;
 mod memory;
 mod migrations;
 mod only_replica;
+mod only_shard;
 mod partners;
 mod preferred_leaders;
 mod redis_failover;

@@ -91,6 +91,8 @@ impl<S: StateStore> EntryApplier<'_, S> {
         let stop = |source| EntryError::Stop(StopReason::UnknownEntry { index, source });
         let mut mutations = Mutations::decode(data).map_err(stop)?;
         self.loaded.advance_clock(mutations.clock());
+        self.loaded.limit_factor = mutations.limit_factor();
+        self.loaded.removals.set_limit_factor(mutations.limit_factor());
         self.sweep_records();
         if mutations.notes_removals() {
             self.loaded.removals.enable(self.loaded.state.version);

@@ -16,11 +16,11 @@ use super::{Applier, ApplyError, LoadedReplica};
 use crate::format::rows::{name_of, parse_name};
 use flotilla_storage::store::layout::{self, GENERATION_PREFIX_BYTES, RowKind};
 use flotilla_storage::store::{StateStore, StoreError, StoreView};
-use flotilla_types::{Key, KeyHead, ReplicaKey, Timestamp, planted_bug};
+use flotilla_types::{Key, KeyHead, LimitFactor, ReplicaKey, Timestamp, planted_bug};
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
-/// The most keys that one call finds, because one entry deletes them.
+/// The most keys that one call finds. The [`LimitFactor`] raises it, and the next two limits.
 const FOUND_MAX: usize = crate::format::entry::ENTRY_KEYS_MAX;
 /// One call finds no more keys after this many bytes in keys and values.
 const FOUND_BYTES_MAX: usize = 4 << 20;
@@ -49,7 +49,7 @@ pub(crate) struct ExpirySweep {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ExpiredKeys {
-    /// At most as many as one entry can delete.
+    /// A shard with many slots may need several entries to delete them.
     pub keys: Vec<Key>,
     /// The hashes that an executor should purge now.
     pub hashes: Vec<Key>,
@@ -63,13 +63,14 @@ struct Searched {
     keys: usize,
     bytes: usize,
     key_bytes: usize,
+    factor: LimitFactor,
 }
 
 impl Searched {
     fn is_full(&self) -> bool {
-        self.keys >= FOUND_MAX
-            || self.bytes >= FOUND_BYTES_MAX
-            || self.key_bytes >= FOUND_KEY_BYTES_MAX
+        self.keys >= self.factor.times(FOUND_MAX)
+            || self.bytes >= self.factor.times(FOUND_BYTES_MAX)
+            || self.key_bytes >= self.factor.times(FOUND_KEY_BYTES_MAX)
     }
 }
 
@@ -196,7 +197,8 @@ impl<S: StateStore> Applier<S> {
             !loaded.state.transactions.is_locked(key)
         };
         let found = loaded.expiry.found.iter().map(|(_, key)| key);
-        let keys: Vec<Key> = found.filter(is_free).take(FOUND_MAX).cloned().collect();
+        let keys_max = loaded.limit_factor.times(FOUND_MAX);
+        let keys: Vec<Key> = found.filter(is_free).take(keys_max).cloned().collect();
         // Locked keys stay due.
         if keys.is_empty()
             && let Some((deadline, _)) = loaded.expiry.found.first()
@@ -229,7 +231,7 @@ impl LoadedReplica {
             _ => &[1, 0],
         };
         let view = store.view()?;
-        let mut searched = Searched::default();
+        let mut searched = Searched { factor: self.limit_factor, ..Searched::default() };
         let mut next = None;
         for index in order {
             let mut unread = self.search_index(&view, *index, clock, &mut searched)?;

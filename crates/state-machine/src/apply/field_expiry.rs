@@ -15,7 +15,7 @@ use flotilla_types::{Key, KeyHead, Space, Timestamp};
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
-/// The search pauses while the found keys have this much memory.
+/// The search pauses while the found keys have this much memory, times the limit factor.
 const FOUND_BYTES_MAX: usize = 64 << 10;
 /// The memory of a found key besides its name.
 const KEY_BYTES: usize = 128;
@@ -153,10 +153,11 @@ impl LoadedReplica {
         }
         let mut unread = None;
         let mut read_bytes = 0;
+        let bytes_max = self.limit_factor.times(FOUND_BYTES_MAX);
         store.view()?.try_scan(&from, &end, &mut |row_key, row| {
             let (time, key) = read_row(&row_key[GENERATION_PREFIX_BYTES..], row)?;
             // Foreign rows count only as read.
-            if time > clock || sweep.found_bytes.max(read_bytes) >= FOUND_BYTES_MAX {
+            if time > clock || sweep.found_bytes.max(read_bytes) >= bytes_max {
                 unread = Some((time, Some(key)));
                 return Ok(ControlFlow::Break(()));
             }

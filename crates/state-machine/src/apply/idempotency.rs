@@ -17,8 +17,8 @@ use flotilla_storage::store::layout::{self, GENERATION_PREFIX_BYTES, RowKind};
 use flotilla_storage::store::{StateStore, StoreError, StoreView};
 use flotilla_types::wire::{DecodeError, Reader, Write};
 use flotilla_types::{
-    Mutation, MutationResult, OperationResult, ReplicaKey, RequestId, Slot, Slots, Timestamp,
-    Transaction, TransactionResult, WriteRefusal,
+    LimitFactor, Mutation, MutationResult, OperationResult, ReplicaKey, RequestId, Slot, Slots,
+    Timestamp, Transaction, TransactionResult, WriteRefusal,
 };
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::ControlFlow;
@@ -26,13 +26,13 @@ use xxhash_rust::xxh3::xxh3_128;
 
 /// The minimum time for which a result is kept.
 pub const RETENTION_MS: u64 = 15 * 60 * 1000;
-/// The most results per shard. They take about 40 MiB of memory per replica, and 24 MiB in the
-/// store.
+/// The most results per shard, times its [`LimitFactor`]. This many take about 40 MiB of memory per
+/// replica, and 24 MiB in the store.
 pub const RECORDS_MAX: usize = 1 << 18;
 /// The most bytes in the results of one transaction in one shard.
 pub(crate) const RESULT_BYTES_MAX: usize = 64 << 10;
-/// The table is full when the results of transactions have this many bytes. Those that are already
-/// prepared still add theirs.
+/// The table is full when the results of transactions have this many bytes, times that factor.
+/// Those that are already prepared still add theirs.
 const TABLE_BYTES_MAX: usize = 32 << 20;
 /// The size of a record, without the results of a transaction.
 const RECORD_BYTES: usize = 64;
@@ -151,7 +151,7 @@ impl LoadedReplica {
         if self.state.transactions.has_request_id(id) {
             refused(WriteRefusal::IdReused)
         } else {
-            self.idempotency.answer(id, fingerprint, part)
+            self.idempotency.answer(id, fingerprint, part, self.limit_factor)
         }
     }
 }
@@ -245,7 +245,10 @@ impl IdempotencyTable {
         id: RequestId,
         fingerprint: u128,
         part: Option<&Transaction>,
+        factor: LimitFactor,
     ) -> Option<Reply> {
+        let is_full = self.records.len() >= factor.times(RECORDS_MAX)
+            || self.bytes >= factor.times(TABLE_BYTES_MAX);
         match self.records.get(&id) {
             Some(record) if record.fingerprint == fingerprint => match &record.answer {
                 Recorded::Mutation(result, _) => Some(Reply::Written(*result)),
@@ -255,9 +258,7 @@ impl IdempotencyTable {
                     .or_else(|| refused(WriteRefusal::IdReused)),
             },
             Some(_) => refused(WriteRefusal::IdReused),
-            None if self.records.len() >= RECORDS_MAX || self.bytes >= TABLE_BYTES_MAX => {
-                refused(WriteRefusal::TableFull)
-            }
+            None if is_full => refused(WriteRefusal::TableFull),
             None => None,
         }
     }
@@ -427,12 +428,18 @@ mod tests {
     fn full_table_refuses_new_ids_and_keeps_results() {
         let mut table = filled(RECORDS_MAX);
         let new = RequestId(u128::MAX);
-        assert_eq!(table.answer(new, 7, None), refused(WriteRefusal::TableFull));
-        assert_eq!(table.answer(RequestId(0), 7, None), Some(Reply::Written(DONE)));
-        assert_eq!(table.answer(RequestId(0), 8, None), refused(WriteRefusal::IdReused));
+        assert_eq!(table.answer(new, 7, None, LimitFactor::ONE), refused(WriteRefusal::TableFull));
+        assert_eq!(
+            table.answer(RequestId(0), 7, None, LimitFactor::ONE),
+            Some(Reply::Written(DONE))
+        );
+        assert_eq!(
+            table.answer(RequestId(0), 8, None, LimitFactor::ONE),
+            refused(WriteRefusal::IdReused)
+        );
         assert_eq!(table.pop_expired(Timestamp(RETENTION_MS - 1)), None);
         assert_eq!(table.pop_expired(Timestamp(RETENTION_MS)), Some(RequestId(0)));
         assert_eq!(table.pop_expired(Timestamp(RETENTION_MS)), None);
-        assert_eq!(table.answer(new, 7, None), None);
+        assert_eq!(table.answer(new, 7, None, LimitFactor::ONE), None);
     }
 }

@@ -14,7 +14,7 @@ use flotilla_protocol::databases::Tally;
 use flotilla_protocol::ownership::Ownership;
 use flotilla_protocol::restore::RestoreState;
 use flotilla_storage::store::layout::{self, GENERATION_PREFIX_BYTES, RowPrefix};
-use flotilla_types::{GroupId, ReplicaKey, Term, Timestamp, Version, planted_bug};
+use flotilla_types::{GroupId, LimitFactor, ReplicaKey, Term, Timestamp, Version, planted_bug};
 
 /// Versions stay below this, so that JSON parsers read them exactly.
 const VERSION_END: u64 = 1 << 53;
@@ -34,6 +34,8 @@ pub(crate) struct LoadedReplica {
     pub(crate) expiry: ExpirySweep,
     pub(crate) creations: Creations,
     pub(crate) new_rows: NewRows,
+    /// That of the last entry with mutations. It is not stored, because each such entry names it.
+    pub(crate) limit_factor: LimitFactor,
     /// The term of the last mark for watches.
     pub(super) marked_term: Term,
 }
@@ -66,6 +68,7 @@ impl LoadedReplica {
         let RowPrefix { under, generation } = state.row_prefix(replica);
         LoadedReplica {
             new_rows: NewRows::default(),
+            limit_factor: LimitFactor::ONE,
             prefix: layout::data_prefix(under, generation),
             creations: Creations::new(state.applied.0),
             state,

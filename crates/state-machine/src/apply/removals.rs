@@ -7,11 +7,12 @@ use crate::format::rows::RowWriter;
 use bytes::BufMut;
 use flotilla_storage::store::layout::{GENERATION_PREFIX_BYTES, RowKind, RowPrefix};
 use flotilla_storage::store::{StoreError, StoreView};
-use flotilla_types::{Key, Version, planted_bug};
+use flotilla_types::{Key, LimitFactor, Version, planted_bug};
 use std::collections::BTreeMap;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// All replicas must use the same number, so it is part of the format.
+/// All replicas must use the same number, so it is part of the format. The [`LimitFactor`] of
+/// each entry raises it.
 pub const REMOVALS_MAX: usize = 4096;
 /// The hash of a key, and the version of its removed row.
 const REMOVAL_BYTES: usize = 16;
@@ -26,6 +27,7 @@ pub(crate) struct Removals {
     /// before the first entry of format level 3.
     queue: RowQueue<Option<Version>>,
     is_changed: bool,
+    limit_factor: LimitFactor,
 }
 
 /// Speeds up many searches. The removals must not change while it is used.
@@ -39,7 +41,7 @@ pub(crate) struct RemovalIndex {
 impl Removals {
     pub(crate) fn read(view: &impl StoreView, rows: RowPrefix) -> Result<Removals, StoreError> {
         let queue = RowQueue::read_all(view, rows, RowKind::Removals)?.remove(&OWNER);
-        Ok(Removals { queue: queue.unwrap_or_default(), is_changed: false })
+        Ok(Removals { queue: queue.unwrap_or_default(), ..Removals::default() })
     }
 
     /// Notes removals from now on. `version` is that of the shard.
@@ -48,6 +50,17 @@ impl Removals {
             self.queue.header = Some(version);
             self.is_changed = true;
         }
+    }
+
+    /// A lower limit takes effect with this entry, even if it removes no row.
+    pub(crate) fn set_limit_factor(&mut self, factor: LimitFactor) {
+        self.limit_factor = factor;
+        self.is_changed |= self.surplus() > 0;
+    }
+
+    fn surplus(&self) -> usize {
+        let count = self.queue.content().len() / REMOVAL_BYTES;
+        count.saturating_sub(self.limit_factor.times(REMOVALS_MAX))
     }
 
     /// The shard may have missed removals of rows up to this version.
@@ -99,7 +112,7 @@ impl Removals {
         if !self.is_changed {
             return;
         }
-        let surplus = (self.queue.content().len() / REMOVAL_BYTES).saturating_sub(REMOVALS_MAX);
+        let surplus = self.surplus();
         if let Some(version) = self.iter().take(surplus).map(|(_, version)| version).max() {
             self.forget_up_to(version);
         }

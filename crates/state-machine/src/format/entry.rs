@@ -7,7 +7,7 @@
 use bytes::{Bytes, BytesMut};
 use flotilla_protocol::transaction::ShardWrite;
 use flotilla_types::wire::{DecodeError, Reader, Write};
-use flotilla_types::{Feature, Mutation, Timestamp, WriteTicket};
+use flotilla_types::{Feature, LimitFactor, Mutation, Timestamp, WriteTicket};
 
 /// The most mutations in one entry.
 pub const ENTRY_KEYS_MAX: usize = 1000;
@@ -21,6 +21,8 @@ const FORMAT: u8 = 1;
 const FORMAT_WITH_REMOVALS: u8 = 2;
 /// The same, sessions keep partial results, and the shard has a tally.
 const FORMAT_WITH_PARTIAL_RESULTS: u8 = 3;
+/// The same, and a [`LimitFactor`] above one follows the header.
+const FORMAT_WITH_LIMIT_FACTOR: u8 = 4;
 const HEADER_BYTES: usize = 9;
 /// Begins a step. No mutation begins with it.
 const STEP: u8 = 7;
@@ -43,6 +45,7 @@ pub struct MutationBatch {
     rewrites: bool,
     rewrite_limit: Option<u32>,
     format_level: u32,
+    limit_factor: LimitFactor,
     next_ticket: Option<WriteTicket>,
 }
 
@@ -53,6 +56,7 @@ pub struct Mutations {
     reader: Reader,
     rewrite_limit: Option<u32>,
     format: u8,
+    limit_factor: LimitFactor,
     ticket: Option<WriteTicket>,
 }
 
@@ -88,6 +92,12 @@ impl MutationBatch {
     /// Entries get the newest format of this level.
     pub fn set_format_level(&mut self, format_level: u32) {
         self.format_level = format_level;
+    }
+
+    /// Replicas apply the entries with limits that are raised by this factor, if the format level
+    /// allows it.
+    pub fn set_limit_factor(&mut self, factor: LimitFactor) {
+        self.limit_factor = factor;
     }
 
     /// Applies to the next push only. Needs `Feature::Sessions`.
@@ -132,8 +142,11 @@ impl MutationBatch {
 
     fn begin(&mut self, bytes: usize) {
         if self.bytes.is_empty() {
-            self.bytes.reserve(HEADER_BYTES + bytes);
+            let has_factor = self.limit_factor != LimitFactor::ONE
+                && Feature::LimitFactors.is_allowed_at(self.format_level);
+            self.bytes.reserve(HEADER_BYTES + usize::from(has_factor) + bytes);
             self.bytes.write_u8(match self.format_level {
+                _ if has_factor => FORMAT_WITH_LIMIT_FACTOR,
                 level if Feature::PartialResults.is_allowed_at(level) => {
                     FORMAT_WITH_PARTIAL_RESULTS
                 }
@@ -141,6 +154,9 @@ impl MutationBatch {
                 _ => FORMAT,
             });
             self.bytes.write_u64(0);
+            if has_factor {
+                self.bytes.write_u8(self.limit_factor.to_byte());
+            }
         }
         self.bytes.reserve(bytes);
     }
@@ -151,9 +167,23 @@ impl Mutations {
     pub fn decode(data: Bytes) -> Result<Mutations, DecodeError> {
         let mut reader = Reader::new(data);
         match reader.u8("entry format")? {
-            format @ FORMAT..=FORMAT_WITH_PARTIAL_RESULTS => {
+            format @ FORMAT..=FORMAT_WITH_LIMIT_FACTOR => {
                 let clock = Timestamp(reader.u64("entry clock")?);
-                Ok(Mutations { clock, reader, rewrite_limit: None, format, ticket: None })
+                let byte = if format == FORMAT_WITH_LIMIT_FACTOR {
+                    reader.u8("limit factor")?
+                } else {
+                    1
+                };
+                let limit_factor = LimitFactor::from_byte(byte)
+                    .ok_or(DecodeError::Invalid("limit factor", byte.into()))?;
+                Ok(Mutations {
+                    clock,
+                    reader,
+                    rewrite_limit: None,
+                    format,
+                    limit_factor,
+                    ticket: None,
+                })
             }
             other => Err(DecodeError::Invalid("entry format", u64::from(other))),
         }
@@ -172,6 +202,10 @@ impl Mutations {
     /// The ticket of the item that was returned last.
     pub fn ticket(&self) -> Option<WriteTicket> {
         self.ticket
+    }
+
+    pub fn limit_factor(&self) -> LimitFactor {
+        self.limit_factor
     }
 
     pub fn notes_removals(&self) -> bool {
@@ -223,6 +257,24 @@ mod tests {
     }
 
     #[test]
+    fn only_a_wide_shard_at_level_6_names_its_limit_factor() {
+        let wide = LimitFactor::of(flotilla_types::Slots::ALL);
+        for (level, factor, bytes, applied) in [
+            (6, wide, &b"\x04\x2a\0\0\0\0\0\0\0\x06"[..], wide),
+            (6, LimitFactor::ONE, b"\x03\x2a\0\0\0\0\0\0\0", LimitFactor::ONE),
+            (5, wide, b"\x03\x2a\0\0\0\0\0\0\0", LimitFactor::ONE),
+        ] {
+            let mut batch = MutationBatch::default();
+            batch.set_format_level(level);
+            batch.set_limit_factor(factor);
+            let entry = batch.finish(Timestamp(42));
+            assert_eq!(entry, bytes);
+            assert_eq!(Mutations::decode(entry).unwrap().limit_factor(), applied);
+        }
+        assert!(Mutations::decode(Bytes::from_static(b"\x04\x2a\0\0\0\0\0\0\0\0")).is_err());
+    }
+
+    #[test]
     fn first_format_stays_readable() {
         let data = b"\x01\x2a\0\0\0\0\0\0\0\
             \x01\x00\x01\0\0\0a\x02\0\0\0hi\
@@ -256,8 +308,8 @@ mod tests {
         assert_eq!(batch.finish(Timestamp(42)), &data[..]);
         assert_eq!(read(Bytes::from_static(data)), Ok((Timestamp(42), expected)));
         assert_eq!(
-            read(Bytes::from_static(b"\x04\0\0\0\0\0\0\0\0")),
-            Err(DecodeError::Invalid("entry format", 4))
+            read(Bytes::from_static(b"\x05\0\0\0\0\0\0\0\0")),
+            Err(DecodeError::Invalid("entry format", 5))
         );
     }
 

@@ -17,7 +17,8 @@ use flotilla_protocol::watch::Position;
 use flotilla_storage::store::layout::RowKind;
 use flotilla_storage::store::{StateStore, layout};
 use flotilla_types::{
-    Entry, Member, Membership, NodeId, ReplicaId, ReplicaKey, Timestamp, VERSION_MARGIN, Version,
+    Entry, LimitFactor, Member, Membership, NodeId, ReplicaId, ReplicaKey, Timestamp,
+    VERSION_MARGIN, Version,
 };
 use std::sync::Arc;
 
@@ -90,6 +91,7 @@ impl<S: StateStore> Applier<S> {
             ..first_state(state, to, node)
         };
         assign(&mut state, to, assignment, now);
+        removals.set_limit_factor(LimitFactor::ONE);
         removals.forget_up_to(state.version);
         removals.end_entry();
         removals.write(&mut self.writer, &prefix);

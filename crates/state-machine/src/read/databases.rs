@@ -8,7 +8,7 @@ use flotilla_protocol::counts::DatabaseCounts;
 use flotilla_protocol::databases::{Candidate, Tally};
 use flotilla_protocol::watch::{Filter, Spaces};
 use flotilla_storage::store::StoreError;
-use flotilla_types::{Key, Slots, Space, Stored};
+use flotilla_types::{Key, LimitFactor, Slots, Space, Stored};
 
 /// A search checks after each such step whether it has enough.
 const STEP_BYTES: usize = 64 << 10;
@@ -49,6 +49,7 @@ impl Rows {
         let mut bytes = 0;
         let mut cursor = search.after.clone();
         let mut has_wrapped = false;
+        let factor = LimitFactor::of(slots);
         for step in 1.. {
             let add = |row: Row| {
                 if !has_wrapped || Some(&row.key) <= search.after.as_ref() {
@@ -73,7 +74,8 @@ impl Rows {
             };
             let has_enough = found.len() >= CANDIDATES_MIN && bytes >= search.bytes;
             // The next search begins after the last candidate, so this one must pass foreign rows.
-            let is_long = found.len() >= CANDIDATES_MAX || (step >= STEPS_MAX && !found.is_empty());
+            let is_long = found.len() >= factor.times(CANDIDATES_MAX)
+                || (step >= factor.times(STEPS_MAX) && !found.is_empty());
             if has_all || has_enough || is_long {
                 break;
             }

@@ -8,8 +8,8 @@ use flotilla_protocol::request::{Failure, FailureReason, Request};
 use flotilla_protocol::terms::Relief;
 use flotilla_state_machine::read::databases::CandidateSearch;
 use flotilla_types::{
-    ByteSize, Edit, Instant, Key, LogIndex, Mutation, Operation, Pages, Slots, Space, Transaction,
-    Version,
+    ByteSize, Edit, Instant, Key, LimitFactor, LogIndex, Mutation, Operation, Pages, Slots, Space,
+    Transaction, Version,
 };
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -21,7 +21,7 @@ pub(super) const SILENCE_MAX: Duration = Duration::from_secs(5);
 const MARGIN_PART: u64 = 12;
 /// An eviction frees this part of the allowance in advance, so that not each write needs one.
 const ADVANCE_PART: u64 = 64;
-const ADVANCE_BYTES_MAX: u64 = 256 << 10;
+const ADVANCE_BYTES_MAX: usize = 256 << 10;
 /// Within this time, the allowances follow a split or a merge.
 const RESHARDING_TIME: Duration = Duration::from_secs(2);
 /// What a row and its later eviction cost, besides the key and the value.
@@ -36,6 +36,7 @@ pub(crate) struct Limiter {
     granted_at: Instant,
     is_allowance_stale: bool,
     slots: Option<Slots>,
+    factor: LimitFactor,
     /// The bytes that the shard had when its slots changed, and until when it may keep them.
     kept: (u64, Instant),
     /// As of the last applied entry.
@@ -63,6 +64,7 @@ pub(super) struct TickInput {
     /// Set while a backup lags.
     pub(super) backup_rate: Option<Rate>,
     pub(super) mark_bytes_max: usize,
+    pub(super) factor: LimitFactor,
 }
 
 impl Limiter {
@@ -77,6 +79,7 @@ impl Limiter {
             granted_at: now,
             is_allowance_stale: false,
             slots: None,
+            factor: LimitFactor::ONE,
             kept: (0, now),
             usage: DatabaseUsage { bytes, ..DatabaseUsage::default() },
             unapplied: VecDeque::new(),
@@ -90,6 +93,7 @@ impl Limiter {
 
     pub(super) fn tick(&mut self, around: TickInput, cx: &Context) {
         let now = cx.now.instant;
+        self.factor = around.factor;
         if let Some(granted) = around.granted {
             (self.granted_at, self.allowance, self.total_bytes) = granted;
         }
@@ -245,7 +249,8 @@ impl Limiter {
         if !self.limit.is_cache || !self.is_full() || self.usage.bytes <= allowed {
             return 0;
         }
-        self.usage.bytes - allowed + (allowed / ADVANCE_PART).min(ADVANCE_BYTES_MAX)
+        let advance_max = self.factor.times(ADVANCE_BYTES_MAX) as u64;
+        self.usage.bytes - allowed + (allowed / ADVANCE_PART).min(advance_max)
     }
 
     pub(super) fn next_search(&self) -> Option<CandidateSearch> {
@@ -263,7 +268,7 @@ impl Limiter {
         found: Vec<Candidate>,
         version: Version,
     ) -> Vec<(Key, Version)> {
-        let chosen = self.victims.choose(found, self.surplus(), version);
+        let chosen = self.victims.choose(found, self.surplus(), version, self.factor);
         self.usage.recently_evicted_bytes += chosen.iter().map(|victim| victim.bytes).sum::<u64>();
         chosen.into_iter().map(|victim| (victim.key, victim.version)).collect()
     }

@@ -201,17 +201,19 @@ impl Shards {
         }
         self.announce_waiting_writers(cx, turn);
         let backup_rate = self.watches.backups.cache_rate(&self.replicas, cx);
-        let own_rate = self
-            .databases
-            .disk
-            .map(|disk| disk.bytes_per_second(self.bytes()) / self.replicas.len().max(1) as u64);
-        let mark_bytes_max =
-            self.replicas.fair_part(cx.config.memory.read_mark_bytes()) / limits.len();
+        let node_rate = self.databases.disk.map(|disk| disk.bytes_per_second(self.bytes()));
+        let parts: usize =
+            self.replicas.values().map(|replica| replica.limit_factor(cx).times(1)).sum();
 
         for (&group, replica) in self.replicas.iter_mut() {
+            let factor = replica.limit_factor(cx);
+            let own_rate = node_rate.map(|rate| rate / parts as u64 * factor.times(1) as u64);
+            let mark_bytes_max =
+                factor.times(cx.config.memory.read_mark_bytes() / parts) / limits.len();
             for limiter in &mut replica.limiters {
                 let granted = self.databases.allowance_for(group, limiter);
-                limiter.tick(TickInput { granted, own_rate, backup_rate, mark_bytes_max }, cx);
+                limiter
+                    .tick(TickInput { granted, own_rate, backup_rate, mark_bytes_max, factor }, cx);
             }
         }
         for group in self.replicas.led() {

@@ -2,11 +2,11 @@
 
 use super::read_marks::ReadMarks;
 use flotilla_protocol::databases::Candidate;
-use flotilla_types::{ColdSort, Key, Version};
+use flotilla_types::{ColdSort, Key, LimitFactor, Version};
 
 /// Of this many candidates, at most one goes.
 pub(super) const SAMPLE_FACTOR: usize = 4;
-/// Keeps the entry of an eviction small.
+/// Keeps the entry of an eviction small. The limit factor raises it.
 const KEY_BYTES_MAX: usize = 64 << 10;
 
 #[derive(Debug, Default)]
@@ -31,6 +31,7 @@ impl Victims {
         mut found: Vec<Candidate>,
         mut bytes: u64,
         version: Version,
+        factor: LimitFactor,
     ) -> Vec<Candidate> {
         if bytes == 0 {
             return Vec::new();
@@ -56,7 +57,7 @@ impl Victims {
             key_bytes += victim.key.as_bytes().len();
             chosen.push(victim);
             self.empty_laps = 0;
-            if bytes == 0 || key_bytes >= KEY_BYTES_MAX {
+            if bytes == 0 || key_bytes >= factor.times(KEY_BYTES_MAX) {
                 break;
             }
         }
@@ -78,7 +79,7 @@ mod tests {
 
     fn choose(victims: &mut Victims, numbers: std::ops::Range<u64>, bytes: u64) -> Vec<u64> {
         victims
-            .choose(numbers.map(candidate).collect(), bytes, Version(50))
+            .choose(numbers.map(candidate).collect(), bytes, Version(50), LimitFactor::ONE)
             .iter()
             .map(|one| one.version.0)
             .collect()

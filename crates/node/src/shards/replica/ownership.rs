@@ -19,7 +19,7 @@ use flotilla_protocol::watch::{
     ChangeKind, Filter, KeyChange, ListRequest, Listed, Position, Spaces, Watched,
 };
 use flotilla_state_machine::PageJob;
-use flotilla_types::{GroupId, Instant, Slots, planted_bug};
+use flotilla_types::{GroupId, Instant, LimitFactor, Slots, planted_bug};
 use std::time::Duration;
 
 /// How long writes wait for a target that lags, and for prepared transactions in the first try of
@@ -117,6 +117,10 @@ impl Replica {
     pub(crate) fn slots(&self, cx: &Context) -> Slots {
         owned_slots(self.key.group, &self.ownership, cx)
     }
+
+    pub(crate) fn limit_factor(&self, cx: &Context) -> LimitFactor {
+        LimitFactor::of(self.slots(cx))
+    }
 }
 
 /// Requests for new slots can arrive before the replica has begun its first migration.
@@ -128,6 +132,10 @@ fn owned_slots(group: GroupId, ownership: &Ownership, cx: &Context) -> Slots {
 impl Serving<'_> {
     pub(crate) fn slots(&self, cx: &Context) -> Slots {
         owned_slots(self.key.group, self.ownership, cx)
+    }
+
+    pub(crate) fn limit_factor(&self, cx: &Context) -> LimitFactor {
+        LimitFactor::of(self.slots(cx))
     }
 
     pub(crate) fn has_slots_of(&self, request: &Request, cx: &Context) -> bool {

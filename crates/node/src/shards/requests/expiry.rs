@@ -14,7 +14,7 @@ use crate::shards::replica::leader::Leader;
 use crate::shards::replica::waiting::Wake;
 use crate::turn::effect::StoreJob;
 use crate::turn::{Context, Turn};
-use flotilla_state_machine::{ExpiredKeys, GroupApplied, MutationBatch};
+use flotilla_state_machine::{ENTRY_KEYS_MAX, ExpiredKeys, GroupApplied, MutationBatch};
 use flotilla_types::{Change, GroupId, Instant, Key, LogIndex, Mutation, ReplicaKey, Timestamp};
 use std::time::Duration;
 
@@ -38,7 +38,7 @@ pub(crate) struct Expiry {
     due: Option<Timestamp>,
     /// The apply thread is looking for keys.
     is_finding: bool,
-    /// The entry that deletes the last keys found.
+    /// The last entry that deletes the last keys found.
     proposed: Option<LogIndex>,
     /// When the leader applied the first entry of its term. No request runs earlier.
     opened_at: Option<Instant>,
@@ -171,7 +171,12 @@ impl Shards {
         };
         // There may be more. The next tick asks again when these are deleted.
         expiry.due = Some(Timestamp(0));
-        replica.propose_expiry(&keys, cx, turn);
+        if keys.is_empty() {
+            replica.propose_expiry(&[], cx, turn);
+        }
+        for part in keys.chunks(ENTRY_KEYS_MAX) {
+            replica.propose_expiry(part, cx, turn);
+        }
         self.log.note_accepted(keys.iter().map(|key| key.as_bytes().len()).sum());
         self.replicas.mark_dirty(key.group);
     }
@@ -219,9 +224,10 @@ impl Replica {
             return;
         }
         let time = self.time(cx);
-        let Some(leader) = &mut self.leader else { return };
         let mut batch = MutationBatch::default();
         batch.set_format_level(cx.control.format_level);
+        batch.set_limit_factor(self.limit_factor(cx));
+        let Some(leader) = &mut self.leader else { return };
         for key in keys {
             batch.push(&Mutation::new(key.clone(), Change::Expire));
         }

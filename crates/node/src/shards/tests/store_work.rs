@@ -162,7 +162,7 @@ fn surplus_rewrites_of_a_large_value_wait_while_other_writes_pass() {
 #[test]
 fn rewrites_of_unknown_values_are_limited_in_number() {
     let mut leader = Leader::new();
-    assert_eq!(leader.send(&splice("unknown", 0), 300), 256);
+    assert_eq!(leader.send(&splice("unknown", 0), 6 * 256 + 44), 6 * 256, "it has all slots");
     leader.apply();
     assert_eq!(leader.send(&splice("unknown", 0), 0), 44);
 }

@@ -24,6 +24,7 @@ use flotilla_types::{Instant, Key, KeyRange, Space, planted_bug};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+/// In one shard, times its limit factor.
 const WAITING_MAX: usize = 10_000;
 
 #[derive(Debug, Default)]
@@ -279,14 +280,16 @@ impl WaitingRequests {
         let until = now + Self::begin_wait(&waiting, shard, cx);
         let mut entry = Entry { place, waiting, until, blocker: None, awaited: None };
         match self.judge(&mut entry, shard, cx, turn) {
-            Verdict::Wait if self.has_space_for(&entry.waiting, shard) => self.queue.push(entry),
+            Verdict::Wait if self.has_space_for(&entry.waiting, shard, cx) => {
+                self.queue.push(entry)
+            }
             verdict => self.end_wait(entry.waiting, entry.place, verdict, shard, cx, turn),
         }
     }
 
     /// A full queue must not keep a migration from ending.
-    fn has_space_for(&self, waiting: &Waiting, shard: &Serving) -> bool {
-        let is_full = self.queue.len() >= WAITING_MAX;
+    fn has_space_for(&self, waiting: &Waiting, shard: &Serving, cx: &Context) -> bool {
+        let is_full = self.queue.len() >= shard.limit_factor(cx).times(WAITING_MAX);
         match waiting {
             Waiting::Request(_, request) if shard.released_by(request).is_some() => true,
             _ => !is_full,
@@ -607,7 +610,9 @@ impl WaitingRequests {
                 self.reservations.end(id, turn);
             }
             match &**step {
-                ShardWrite::Prepare(prepare) if self.locks.is_full_for(prepare, cx) => {
+                ShardWrite::Prepare(prepare)
+                    if self.locks.is_full_for(prepare, shard.limit_factor(cx), cx) =>
+                {
                     return turn.refuse(waiter.to, FailureReason::Overloaded, LOCKS_FULL);
                 }
                 ShardWrite::Prepare(prepare) => {
@@ -622,7 +627,8 @@ impl WaitingRequests {
         }
         let cost = self.rewrites.cost_of(&request);
         // A released lock can admit many writes at once. A prepare has its locks, and cannot wait.
-        if !shard.clients.in_flight().has_room_for(cost) && request.prepare().is_none() {
+        let has_room = shard.clients.in_flight().has_room_for(cost, shard.limit_factor(cx));
+        if !has_room && request.prepare().is_none() {
             return self.rewrites.delay(waiter, request, cost);
         }
         let is_relied_on = decided_by(&request).is_some_and(|id| self.locks.note_ending(id));

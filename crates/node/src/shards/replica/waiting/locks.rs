@@ -11,10 +11,11 @@ use flotilla_protocol::message::PeerMessage;
 use flotilla_protocol::transaction::{Prepare, TransactionId};
 use flotilla_state_machine::transaction::open::{BULK_KEYS_MIN, OpenTransaction};
 use flotilla_types::failure_detection::SILENCE_MAX;
-use flotilla_types::{Feature, GroupId, IdSet, Instant, Key, KeyRange, NodeId, Slots};
+use flotilla_types::{Feature, GroupId, IdSet, Instant, Key, KeyRange, LimitFactor, NodeId, Slots};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+/// In one shard, times its limit factor.
 const PREPARED_MAX: usize = 1_000;
 /// One larger transaction can fill the share. So its memory does not count against smaller ones.
 pub(super) const SMALL_BYTES_MAX: usize = 1 << 20;
@@ -121,14 +122,15 @@ impl Locks {
         self.committed.len()
     }
 
-    pub(crate) fn is_full_for(&self, prepare: &Prepare, cx: &Context) -> bool {
+    pub(crate) fn is_full_for(&self, prepare: &Prepare, factor: LimitFactor, cx: &Context) -> bool {
         let share = cx.config.memory.waiting_bytes;
         // A client has its reply before the decision is applied, and may send the next transaction.
         let competing_bytes = || {
             let undecided = self.competitors(prepare).filter(|holder| !holder.is_decided);
             undecided.map(|holder| holder.bytes).sum::<usize>()
         };
-        self.holders.len() >= PREPARED_MAX || (self.bytes >= share && competing_bytes() >= share)
+        self.holders.len() >= factor.times(PREPARED_MAX)
+            || (self.bytes >= share && competing_bytes() >= share)
     }
 
     /// The transactions whose memory counts against this one.

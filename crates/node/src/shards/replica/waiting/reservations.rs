@@ -15,11 +15,11 @@ use flotilla_protocol::call::RESERVATION_TIME;
 use flotilla_protocol::request::{Cause, Failure, FailureReason, Reply, Request};
 use flotilla_protocol::terms::ReservationId;
 use flotilla_protocol::transaction::{Part, ShardRead, ShardReply};
-use flotilla_types::{Instant, Key, LogIndex, NodeId};
+use flotilla_types::{Instant, Key, LimitFactor, LogIndex, NodeId};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// In one shard.
+/// In one shard, times its limit factor.
 const RESERVATIONS_MAX: usize = 1_000;
 /// The holder may need this many to reserve the keys of other shards, and to send its commit.
 const RESERVATION_ROUND_TRIPS: u32 = 4;
@@ -65,11 +65,11 @@ impl Reservations {
     }
 
     /// Large reservations do not count against small ones.
-    fn is_full_for(&self, part: &Part, bytes_max: usize) -> bool {
+    fn is_full_for(&self, part: &Part, factor: LimitFactor, bytes_max: usize) -> bool {
         let is_large = part.transaction.memory_bytes() > SMALL_BYTES_MAX;
         let sizes = self.granted.values().map(|other| other.part.transaction.memory_bytes());
         let competing = sizes.filter(|bytes| is_large || *bytes <= SMALL_BYTES_MAX);
-        self.granted.len() >= RESERVATIONS_MAX
+        self.granted.len() >= factor.times(RESERVATIONS_MAX)
             || (self.bytes >= bytes_max && competing.sum::<usize>() >= bytes_max)
     }
 
@@ -172,7 +172,7 @@ impl WaitingRequests {
         let clock = self.age_at(cx.now.instant);
         let all = &mut self.reservations;
         all.end(id, turn);
-        if all.is_full_for(part, cx.config.memory.call_bytes) {
+        if all.is_full_for(part, shard.limit_factor(cx), cx.config.memory.call_bytes) {
             let detail = "the shard has too many reservations";
             return turn.refuse(holder, FailureReason::Overloaded, detail);
         }

@@ -16,12 +16,13 @@ use crate::turn::{Context, Turn};
 use flotilla_protocol::request::{FailureReason, Request};
 use flotilla_state_machine::COSTLY_BYTES;
 use flotilla_state_machine::transaction::draft::REWRITTEN_BYTES_MAX;
-use flotilla_types::{Change, Edit, Feature, GroupId, Instant, Key, Mutation};
+use flotilla_types::{Change, Edit, Feature, GroupId, Instant, Key, LimitFactor, Mutation};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// A lane admits requests while its estimated work in flight is below this.
+/// A lane admits requests while its estimated work in flight is below this. The limit factor
+/// raises it for the usual lane, which would otherwise limit the small rewrites of one commit.
 const LANE_BYTES_MAX: u64 = 32 << 20;
 /// With more costly keys, a new one replaces another.
 const COSTLY_KEYS_MAX: usize = 1024;
@@ -76,10 +77,18 @@ impl Cost {
     }
 
     /// Whether a request may begin while this much work is in flight.
-    pub(super) fn has_room_for(self, request: Cost) -> bool {
-        let fits_usual = request.usual == 0 || self.usual < LANE_BYTES_MAX;
-        let fits_costly = request.costly == 0 || self.costly < LANE_BYTES_MAX;
+    pub(super) fn has_room_for(self, request: Cost, factor: LimitFactor) -> bool {
+        let fits_usual = request.usual == 0 || self.has_usual_room(factor);
+        let fits_costly = request.costly == 0 || self.has_costly_room();
         fits_usual && fits_costly
+    }
+
+    fn has_usual_room(self, factor: LimitFactor) -> bool {
+        self.usual < factor.times(LANE_BYTES_MAX as usize) as u64
+    }
+
+    fn has_costly_room(self) -> bool {
+        self.costly < LANE_BYTES_MAX
     }
 }
 
@@ -137,9 +146,17 @@ impl Rewrites {
     }
 
     /// The oldest request of a lane that has room.
-    fn take_next(&mut self, in_flight: Cost, cx: &Context) -> Option<(Waiter, WriteRequest)> {
-        let lanes = [(&mut self.costly, in_flight.costly), (&mut self.usual, in_flight.usual)];
-        let mut open = lanes.into_iter().filter(|(_, bytes)| *bytes < LANE_BYTES_MAX);
+    fn take_next(
+        &mut self,
+        in_flight: Cost,
+        factor: LimitFactor,
+        cx: &Context,
+    ) -> Option<(Waiter, WriteRequest)> {
+        let lanes = [
+            (&mut self.costly, in_flight.has_costly_room()),
+            (&mut self.usual, in_flight.has_usual_room(factor)),
+        ];
+        let mut open = lanes.into_iter().filter(|(_, has_room)| *has_room);
         let Delayed { waiter, request, .. } = open.find_map(|(lane, _)| lane.take_next(cx))?;
         Some((waiter, request))
     }
@@ -190,7 +207,7 @@ impl WaitingRequests {
         turn: &mut Turn,
     ) {
         let cost = self.rewrites.cost_of(&request);
-        if shard.clients.in_flight().has_room_for(cost) {
+        if shard.clients.in_flight().has_room_for(cost, shard.limit_factor(cx)) {
             self.pass_locks(
                 Waiting::Request(waiter, ShardRequest::Write(request)),
                 shard,
@@ -207,7 +224,10 @@ impl WaitingRequests {
         if !shard.is_leader() {
             return self.rewrites.route_all(shard.key.group, turn);
         }
-        while let Some((waiter, request)) = self.rewrites.take_next(shard.clients.in_flight(), cx) {
+        let factor = shard.limit_factor(cx);
+        while let Some((waiter, request)) =
+            self.rewrites.take_next(shard.clients.in_flight(), factor, cx)
+        {
             self.admit_write(waiter, request, shard, cx, turn);
         }
     }

@@ -17,7 +17,8 @@ use flotilla_protocol::transaction::{
     Decision, Part, Prepare, Reserve, ShardRead, ShardWrite, TransactionId,
 };
 use flotilla_types::{
-    Edit, GroupId, IdSet, Instant, Key, Mutation, NodeId, Operation, Outcome, Transaction,
+    Edit, GroupId, IdSet, Instant, Key, LimitFactor, Mutation, NodeId, Operation, Outcome,
+    Transaction,
 };
 use std::sync::Arc;
 
@@ -202,13 +203,13 @@ fn large_prepared_transaction_refuses_only_other_large_ones() {
     let small = prepare(3, "c", 100);
     let locks = &mut leader.replica.waiting.locks;
     locks.lock(&prepare(1, "a", 2 << 20), leader.cx.now.instant);
-    assert!(locks.is_full_for(&large, &leader.cx));
-    assert!(!locks.is_full_for(&small, &leader.cx));
+    assert!(locks.is_full_for(&large, LimitFactor::ONE, &leader.cx));
+    assert!(!locks.is_full_for(&small, LimitFactor::ONE, &leader.cx));
     let later = at(1_000).instant;
     assert_eq!(locks.stuck_bytes_for(&large, later), locks.bytes());
     assert_eq!(locks.stuck_bytes_for(&small, later), 0);
     locks.note_decided(TRANSACTION);
-    assert!(!locks.is_full_for(&large, &leader.cx));
+    assert!(!locks.is_full_for(&large, LimitFactor::ONE, &leader.cx));
 }
 
 /// The second in which a leader finishes a transaction that was prepared in second 5. It has never
