@@ -104,6 +104,8 @@ pub enum Feature {
     RoutedPops,
     /// The minimum number of shards can change, and a cluster with a minimum of one is compact.
     ShardSetting,
+    /// Entries raise the limits of a shard with many slots.
+    LimitFactors,
 }
 
 impl Feature {
@@ -158,7 +160,10 @@ impl Feature {
             | Feature::BeyondQuotas
             | Feature::BrakeReports
             | Feature::CountedPoints => 5,
-            Feature::SizedCopies | Feature::RoutedPops | Feature::ShardSetting => 6,
+            Feature::SizedCopies
+            | Feature::RoutedPops
+            | Feature::ShardSetting
+            | Feature::LimitFactors => 6,
         }
     }
 
