@@ -174,8 +174,8 @@ pub struct Options {
     /// Run only these, such as split+damage,growth+restart (`pairs`).
     #[arg(long, value_parser = pairs::parse, value_delimiter = ',')]
     pub pairs: Vec<[Event; 2]>,
-    /// The binary of the previous release, to upgrade (`pairs`) or to measure too (comparisons
-    /// of speed, `cold`, `idle`, and runs with faults).
+    /// The binary of the previous release, to upgrade (`pairs`, `growing-cluster`) or to measure
+    /// too (comparisons of speed, `cold`, `idle`, and runs with faults).
     #[arg(long, value_name = "FILE")]
     pub previous: Option<PathBuf>,
     /// These nodes run `--previous`, such as n1,n3 (runs with sick or distant nodes).

@@ -362,6 +362,12 @@ pub const RUNS: &[Run] = &[
         kind: Custom(|context, report| Box::pin(survivors::run(context, report))),
     },
     Run {
+        name: "growing-cluster",
+        about: "no error while a compact cluster grows and shrinks, or --previous becomes compact",
+        options: "--think-time 0ms --pause 5s --ballast-keys 280000 --settle-time-max 5m",
+        kind: Custom(|context, report| Box::pin(survivors::growth::run(context, report))),
+    },
+    Run {
         name: "clock-jump",
         about: "all clocks jump, and the leader dies during a pop (root, cc)",
         options: "",

@@ -17,10 +17,14 @@ pub(super) struct Clients {
 
 impl Clients {
     /// Each turn has the next node.
-    pub(super) fn client(&self, turn: u64, credentials: &Credentials) -> (SocketAddr, RedisClient) {
+    pub(super) fn client(
+        &self,
+        turn: u64,
+        credentials: Option<&Credentials>,
+    ) -> (SocketAddr, RedisClient) {
         let addresses = self.addresses.borrow();
         let node = addresses[turn as usize % addresses.len()];
-        (node, RedisClient::new(node).with_credentials(Some(credentials.clone())))
+        (node, RedisClient::new(node).with_credentials(credentials.cloned()))
     }
 
     pub(super) fn note_error(&self, node: SocketAddr, sent_ms: u64, error: &anyhow::Error) {

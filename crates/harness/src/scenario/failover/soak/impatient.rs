@@ -8,7 +8,10 @@ use super::outages::{Outages, RECOVERY_MS};
 use crate::redis_client::{Credentials, last_text};
 use anyhow::{bail, ensure};
 use flotilla_local_cluster::follower::now_ms;
+use futures_util::future::try_join_all;
+use std::cell::Cell;
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::ops::Range;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -45,7 +48,7 @@ impl Impatient {
         &mut self,
         id: u64,
         clients: &Clients,
-        credentials: &Credentials,
+        credentials: Option<&Credentials>,
     ) -> anyhow::Result<()> {
         let key = format!("impatient:{id}");
         for turn in id..u64::MAX {
@@ -92,6 +95,26 @@ impl Impatient {
         }
         Ok(())
     }
+}
+
+/// Runs some clients at these nodes, which only stop as planned. No write may be late.
+pub(crate) async fn run_without_faults(
+    addresses: &[SocketAddr],
+    is_over: &Cell<bool>,
+) -> anyhow::Result<String> {
+    let mut all: [Impatient; 4] = std::array::from_fn(Impatient::new);
+    let clients = Clients { addresses: addresses.to_vec().into(), ..Clients::default() };
+    let writes = all.iter_mut().zip(0..).map(|(one, id)| one.run(id, &clients, None));
+    let end = async {
+        while !is_over.get() {
+            sleep(PAUSE).await;
+        }
+    };
+    tokio::select! {
+        Err(error) = try_join_all(writes) => return Err(error),
+        () = end => {}
+    }
+    check(&all, &Outages::default())
 }
 
 /// A write may be late only in a link that is steadily slow, or behind the commits of other clients

@@ -5,7 +5,7 @@
 
 mod clients;
 mod faults;
-mod impatient;
+pub(super) mod impatient;
 mod outages;
 mod pipelines;
 mod site;
@@ -71,7 +71,8 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
     let mut impatient: [Impatient; IMPATIENT_CLIENTS] = std::array::from_fn(Impatient::new);
     let (clients, credentials) = (Clients::default(), soak.site.credentials.clone());
     clients.addresses.replace(soak.site.cluster.redis_addresses());
-    let writes = impatient.iter_mut().zip(0..).map(|(one, id)| one.run(id, &clients, &credentials));
+    let writes =
+        impatient.iter_mut().zip(0..).map(|(one, id)| one.run(id, &clients, Some(&credentials)));
     let mut trends = Trends::new(&soak);
     tokio::select! {
         result = soak.inject(&clients) => report.case("faults", result),

@@ -36,7 +36,7 @@ impl Pipelines {
     /// Uses the nodes in turn, until it is dropped or a reply differs.
     pub(super) async fn run(&mut self, clients: &Clients) -> anyhow::Result<()> {
         for turn in 0..u64::MAX {
-            let (node, mut client) = clients.client(turn, &self.credentials);
+            let (node, mut client) = clients.client(turn, Some(&self.credentials));
             for step in 0..PIPELINES_PER_CONNECTION {
                 sleep(PAUSE).await;
                 let (commands, began, sent_ms) = (self.choose(step), Instant::now(), now_ms());

@@ -33,7 +33,7 @@ impl Tenant {
     /// Uses the nodes in turn, until it is dropped.
     pub(super) async fn run(&self, clients: &Clients) -> anyhow::Result<()> {
         for round in 0..u64::MAX {
-            let (node, mut client) = clients.client(round, &self.credentials);
+            let (node, mut client) = clients.client(round, Some(&self.credentials));
             ensure!(client.call(&["FLUSHDB"]).await.is_err(), "the tenant has flushed database 0");
             for step in round * STEPS_PER_CONNECTION..(round + 1) * STEPS_PER_CONNECTION {
                 sleep(PAUSE).await;

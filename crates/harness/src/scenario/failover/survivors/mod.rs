@@ -2,6 +2,7 @@
 //! error, no wrong counter, and no lost or repeated job.
 
 mod client;
+pub mod growth;
 
 use super::job_queues::{PLAIN_CELERY, Queue};
 use crate::node_client::NodeClient;
@@ -72,7 +73,7 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
     run.shared.is_over.set(true);
     clients.join_all().await;
     report.case("generated pipelines", pipelines.await?);
-    run.check_clients(report).await;
+    check_clients(&run.shared, report).await;
     if let Some(celery) = celery {
         report.figure("faults of the leader of Celery's queue", run.celery_hits);
         report.require(run.celery_hits > 0, "no fault hit the leader of Celery's queue");
@@ -346,38 +347,33 @@ impl Run<'_> {
     fn take_pause(&self) -> anyhow::Result<(Duration, Kind)> {
         self.shared.longest_pause.take().context("no command has finished")
     }
+}
 
-    async fn check_clients(&self, report: &mut Report) {
-        let shared = &self.shared;
-        report.figure("commands", shared.steps.iter().map(Cell::get).sum::<usize>());
-        report.figure("socket timeouts of workers", shared.socket_timeouts.get());
-        let failures = shared.failures.counts().into_iter();
-        report
-            .add_faults(failures.map(|(error, count)| format!("{count} times {error}")).collect());
-        report.require(shared.jobs.borrow().completed() > 0, "no worker got a job");
-        report.case("jobs left in the queues", self.drain().await);
-        let counts = shared.jobs.borrow().counts();
-        report.figure("jobs", counts);
-        report.require(counts.lost == 0, format!("{} jobs are lost", counts.lost));
-        report.require(counts.repeated == 0, format!("{} jobs were repeated", counts.repeated));
-    }
+async fn check_clients(shared: &Shared, report: &mut Report) {
+    report.figure("commands", shared.steps.iter().map(Cell::get).sum::<usize>());
+    report.figure("socket timeouts of workers", shared.socket_timeouts.get());
+    let failures = shared.failures.counts().into_iter();
+    report.add_faults(failures.map(|(error, count)| format!("{count} times {error}")).collect());
+    report.require(shared.jobs.borrow().completed() > 0, "no worker got a job");
+    report.case("jobs left in the queues", drain(shared).await);
+    let counts = shared.jobs.borrow().counts();
+    report.figure("jobs", counts);
+    report.require(counts.lost == 0, format!("{} jobs are lost", counts.lost));
+    report.require(counts.repeated == 0, format!("{} jobs were repeated", counts.repeated));
+}
 
-    async fn drain(&self) -> anyhow::Result<String> {
-        let mut client = RedisClient::new(self.shared.redis_addresses[0]);
-        let mut count = 0;
-        for shard in 0..self.shared.tags.len() {
-            let queue = self.shared.queue(shard);
-            while let Value::Array(jobs) = client.call(&["RPOP", &queue, "1000"]).await? {
-                count += jobs.len() as u64;
-                ensure!(
-                    !jobs.is_empty() && count <= self.shared.pushes.get(),
-                    "{queue} never ends"
-                );
-                for job in &jobs {
-                    self.shared.complete(job)?;
-                }
+async fn drain(shared: &Shared) -> anyhow::Result<String> {
+    let mut client = RedisClient::new(shared.redis_addresses[0]);
+    let mut count = 0;
+    for shard in 0..shared.tags.len() {
+        let queue = shared.queue(shard);
+        while let Value::Array(jobs) = client.call(&["RPOP", &queue, "1000"]).await? {
+            count += jobs.len() as u64;
+            ensure!(!jobs.is_empty() && count <= shared.pushes.get(), "{queue} never ends");
+            for job in &jobs {
+                shared.complete(job)?;
             }
         }
-        Ok(count.to_string())
     }
+    Ok(count.to_string())
 }
