@@ -1,5 +1,5 @@
-//! A compact cluster grows and shrinks, and one of the previous release becomes compact. The clients
-//! of `failover` and transfers run throughout, and must get no error.
+//! A compact cluster grows and shrinks, and one of the previous release becomes compact. The
+//! clients of `failover` and transfers run throughout, and must get no error.
 
 use super::check_clients;
 use super::client::{Client, Shared};
