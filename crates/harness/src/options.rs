@@ -88,7 +88,7 @@ pub struct Options {
     /// `compare-sizes`).
     #[arg(long, value_parser = parse_duration)]
     pub sync_time: Option<Duration>,
-    /// Each load runs so long before its first round (`compare-types`, `compare-builds`).
+    /// Flotilla gets each load so long before its first round (`compare-types`, `compare-builds`).
     #[arg(long, value_parser = parse_duration)]
     pub warm_up: Option<Duration>,
     /// Each server process gets this share of one core (`compare-types`, `compare-builds`). Needs

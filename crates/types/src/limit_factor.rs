@@ -5,8 +5,8 @@ use crate::{SLOT_COUNT, Slots};
 /// The limits for each shard are chosen for a cluster with this many.
 const USUAL_SHARDS: u8 = 6;
 
-/// The number of usual shards whose slots a shard has, rounded up. So fewer than six shards together
-/// have the limits of six, and many shards need no more memory for them.
+/// The number of usual shards whose slots a shard has, rounded up. So fewer than six shards
+/// together have the limits of six, and many shards need no more memory for them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LimitFactor(u8);
 

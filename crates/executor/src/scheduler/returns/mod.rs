@@ -6,6 +6,8 @@
 //! A client *returns* if it sends another call on the keys of its commit, within the time that the
 //! commit took. Each commit is followed by a *wait* that counts these clients. The wait keeps the
 //! keys only if most clients of the last commits have returned, so other loads are not delayed.
+//! A pool that reuses its connections for unrelated requests looks the same, but they come no
+//! sooner for being awaited. So after each wait in vain, more commits keep no keys.
 //!
 //! Only speed depends on it. A wait has no lock or reservation, and always ends by its timer.
 
@@ -29,6 +31,8 @@ const GROUPS_MAX: usize = 1024;
 const SHARE_MIN: f64 = 0.5;
 /// The others are not worth the time of all.
 const AWAITED_SHARE_MAX: f64 = 0.875;
+/// After waits in vain, up to so many commits keep no keys.
+const SKIPS_MAX: u8 = 64;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct WaitId(u64);
@@ -65,15 +69,20 @@ struct Wait {
     /// The kept keys are free once no more than so many are absent.
     absent_max: usize,
     kept: Vec<Key>,
+    has_kept_keys: bool,
     commit_time: Duration,
 }
 
 /// What the last waits of a group of keys have shown.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Default)]
 struct Habit {
     /// The share of the clients that have returned. Each wait counts as much as all before it.
     share: f64,
     commit_time: Duration,
+    /// So many further commits keep no keys.
+    skips_left: u8,
+    /// The skips after the last wait in vain. They double, and each good wait takes one off.
+    skips: u8,
 }
 
 fn hashes_of(keys: &[Key]) -> impl Iterator<Item = KeyHash> {
@@ -109,7 +118,7 @@ impl Returns {
         let usual_time_max = habit.map_or(TIME_MAX, |habit| 2 * habit.commit_time);
         let time = commit_time.min(usual_time_max).min(TIME_MAX);
         let share = habit.map_or(0.0, |habit| habit.share);
-        let keeps_keys = share > SHARE_MIN;
+        let keeps_keys = share > SHARE_MIN && habit.is_some_and(|habit| habit.skips_left == 0);
         let calls = absent.len();
         let awaited = (calls as f64 * share.min(AWAITED_SHARE_MAX)).ceil() as usize;
 
@@ -125,6 +134,7 @@ impl Returns {
             absent,
             absent_max: calls - awaited,
             kept: if keeps_keys { keys.to_vec() } else { Vec::new() },
+            has_kept_keys: keeps_keys,
             commit_time,
         };
         self.waits.insert(id, wait);
@@ -167,14 +177,23 @@ impl Returns {
 
     fn learn_from(&mut self, wait: &Wait) {
         let returned = wait.calls - wait.absent.len();
-        let earlier_share = self.habits.remove(&wait.group).map_or(0.0, |habit| habit.share);
-        if returned == 0 && earlier_share <= SHARE_MIN {
+        let mut habit = self.habits.remove(&wait.group).unwrap_or_default();
+        if returned == 0 && habit.share <= SHARE_MIN {
             return;
         }
         if self.habits.len() >= GROUPS_MAX {
             self.habits.clear();
         }
-        let share = (earlier_share + returned as f64 / wait.calls as f64) / 2.0;
-        self.habits.insert(wait.group, Habit { share, commit_time: wait.commit_time });
+        habit.share = habit.share.midpoint(returned as f64 / wait.calls as f64);
+        habit.commit_time = wait.commit_time;
+        if !wait.has_kept_keys {
+            habit.skips_left = habit.skips_left.saturating_sub(1);
+        } else if wait.absent.len() <= wait.absent_max {
+            habit.skips = habit.skips.saturating_sub(1);
+        } else {
+            habit.skips = (2 * habit.skips + 2).min(SKIPS_MAX);
+            habit.skips_left = habit.skips;
+        }
+        self.habits.insert(wait.group, habit);
     }
 }

@@ -66,6 +66,23 @@ fn wait_ends_with_as_many_clients_as_usually_return() {
     assert_eq!(kept_for[4..], [Some(11); 4]);
 }
 
+/// Eight requests arrive in the time of a commit, on the connections that were answered last.
+#[test]
+fn steady_arrivals_through_a_pool_are_rarely_waited_for() {
+    let mut returns = Returns::default();
+    let (mut calls, mut waits) = (8, 0);
+    for _ in 0..1_000 {
+        let wait = commit(&mut returns, "a", 0..calls, COMMIT_TIME);
+        for client in 0..8 {
+            returns.note_call(client, &keys("a"));
+        }
+        returns.end(wait.id);
+        calls = if wait.keeps_keys { 16 } else { 8 };
+        waits += usize::from(wait.keeps_keys);
+    }
+    assert!(waits <= 60, "{waits}");
+}
+
 #[test]
 fn call_on_other_keys_is_not_a_return() {
     let mut returns = with_habit("a");

@@ -167,7 +167,9 @@ impl Store {
 
     /// Runs a load for the time of `--warm-up`.
     pub(super) async fn warm_up(&mut self, work: &Work) -> anyhow::Result<()> {
-        let Some(time) = self.context.options.warm_up else { return Ok(()) };
+        // Only Flotilla has tables, whose merges begin later.
+        let time = self.context.options.warm_up.filter(|_| self.servers.is_none());
+        let Some(time) = time else { return Ok(()) };
         let duration = std::mem::replace(&mut self.context.options.duration, time);
         let result = self.send(work).await;
         self.context.options.duration = duration;
