@@ -23,6 +23,8 @@ use std::time::Duration;
 
 /// Even an empty block ends after this time, which shows the client that the node is alive.
 const BLOCK_TIME: Duration = Duration::from_secs(1);
+/// A backup keeps its ranges while the cluster grows, and lists a whole range again after a gap.
+const RANGES_MIN: u32 = 6;
 const FIRST_PAUSE: Duration = Duration::from_millis(250);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// A continuous backup skips points for this long, which outlasts a slow leader. Across regions,
@@ -54,7 +56,7 @@ pub struct Backup {
 struct Progress {
     backup: u64,
     blocks: u64,
-    /// The slots are divided into equal ranges, one for each shard at the start.
+    /// The slots are divided into equal ranges, one for each shard at the start, or more.
     ranges: Vec<RangeProgress>,
 }
 
@@ -101,7 +103,8 @@ impl Backup {
             return Err(Failure::restoring().into());
         }
         let page_bytes = 4 * node.page_bytes();
-        let ranges = vec![RangeProgress::default(); node.slots().shard_count() as usize];
+        let ranges =
+            vec![RangeProgress::default(); node.slots().shard_count().max(RANGES_MIN) as usize];
         let reader_for =
             |format: BackupFormat| Reader::new(Rc::clone(&node), format.filter(), page_bytes);
         // An id fits only the format in which its backup began.

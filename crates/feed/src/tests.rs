@@ -161,6 +161,14 @@ fn backup_lists_again_instead_of_ending() {
     assert_eq!(block.discarded, [0]);
 }
 
+#[test]
+fn backup_of_few_shards_has_six_ranges() {
+    let (node, _) = roll_back(Slots::ALL);
+    assert!(node.slots().shard_count() < 6);
+    let block = run(run(Backup::open(node, 1, BackupFormat::Spaces, None)).next_block());
+    assert_eq!(block.ranges_total, 6);
+}
+
 /// The id of a backup in the current format, after its first block.
 fn backup_id(node: &Rc<dyn Gateway>, cursors: Vec<ShardCursor>) -> Vec<u8> {
     let mut reader = Reader::new(Rc::clone(node), BackupFormat::Spaces.filter(), 1);

@@ -5,6 +5,7 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use flotilla_types::wire::{DecodeError, decode_with_format, encode_with_format};
 use flotilla_types::{Id, IdMap, IdSet, NodeId};
+use std::time::Duration;
 
 const FORMAT: u8 = 1;
 /// The referrals follow the announcement.
@@ -23,6 +24,8 @@ pub struct Observation {
     /// rank is the best.
     pub ranks: IdMap<NodeId, usize>,
     pub is_compact: bool,
+    /// After a cluster was compact, its clients spread once this has been set for so long.
+    pub spread_wait: Option<Duration>,
     pub is_cut_off: bool,
     /// Most members have fallen silent, so it is probably about to be cut off.
     pub is_losing_contact: bool,
@@ -49,7 +52,7 @@ pub struct Announcement {
     /// In ascending order. They need `Feature::SentinelRoles`.
     #[borsh(skip)]
     pub referrals: Vec<Referral>,
-    /// Only in a compact cluster, which has `Feature::ShardSetting`.
+    /// Only in a compact cluster, until it spreads. They need `Feature::ShardSetting`.
     #[borsh(skip)]
     pub connections: Option<Connections>,
 }

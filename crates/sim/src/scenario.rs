@@ -13,6 +13,9 @@ use flotilla_storage::log::LogOptions;
 use flotilla_types::{PlantedFault, Rng, VALUE_BYTES_DEFAULT_MAX};
 use std::time::Duration;
 
+/// Short enough that a compact cluster spreads while there are faults.
+pub const SPREAD_DELAY: Duration = Duration::from_secs(1);
+
 flotilla_types::listed_enum! {
     /// A kind of scenario. Each tests one mechanism in particular.
     pub enum Family {
@@ -341,6 +344,7 @@ impl Scenario {
                     bytes_max,
                     per_node_max: 1,
                     merge_delay: ms(rng.between(1_000, 5_000)),
+                    spread_delay: SPREAD_DELAY,
                 });
             }
             Family::Calls | Family::Evictions => {
@@ -353,7 +357,11 @@ impl Scenario {
                 self.fault_time = ms(12_000);
                 self.node.memory.history_bytes = 1 << rng.between(15, 20);
                 let merge_delay = ms(rng.between(1_000, 5_000));
-                self.node.shard_rules = Some(ShardRules { merge_delay, ..ShardRules::default() });
+                self.node.shard_rules = Some(ShardRules {
+                    merge_delay,
+                    spread_delay: SPREAD_DELAY,
+                    ..ShardRules::default()
+                });
             }
             Family::Transactions => {
                 self.tellers = rng.between(4, 12) as u32;

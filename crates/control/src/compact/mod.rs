@@ -7,10 +7,11 @@
 #[cfg(test)]
 mod tests;
 
-use crate::{ControlAnswer, ControlState, RowKey};
+use crate::{ControlAnswer, ControlState, Rebalancing, RowKey, ShardRules};
 use borsh::{BorshDeserialize, BorshSerialize};
 use flotilla_types::{Feature, GroupId, NodeId, SLOT_COUNT, ShardId};
 use std::num::NonZeroU32;
+use std::time::Duration;
 
 /// Needs `Feature::ShardSetting`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
@@ -41,6 +42,27 @@ impl ControlState {
     /// Members that are down count too, so that a failure starts no merge.
     pub fn is_compact(&self) -> bool {
         self.may_be_compact() && self.members().nth(self.replicas_desired as usize).is_none()
+    }
+
+    /// How long the nodes must stay as they are before the shards and the clients of Sentinels
+    /// spread. `None` if they stay together. One node too many may have come to replace another.
+    pub fn spread_wait(
+        &self,
+        is_up: impl Fn(NodeId) -> bool,
+        rules: ShardRules,
+    ) -> Option<Duration> {
+        if !self.may_be_compact() {
+            return Some(Duration::ZERO);
+        }
+        let usable = self.members().filter(|(node, record)| {
+            self.is_active(*node) && record.profile.weight > 0 && is_up(*node)
+        });
+        match usable.count().saturating_sub(self.replicas_desired as usize) {
+            0 => None,
+            _ if self.rebalancing == Rebalancing::Paused => None,
+            1 => Some(rules.spread_delay),
+            _ => Some(Duration::ZERO),
+        }
     }
 
     /// In a compact cluster, the shard whose preferred leader all others share.

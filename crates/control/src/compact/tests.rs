@@ -145,7 +145,10 @@ fn more_members_than_replicas_spread_the_cluster() {
     let mut cluster = Cluster::new(3, 1);
     cluster.load = 0;
     cluster.join(4, None);
-    assert_eq!(cluster.run(1), (8, vec![1, 2, 3, 4]));
+    assert_eq!(cluster.run(119), (1, vec![1]));
+    assert_eq!(cluster.state.replicas_on(NodeId(4)).count(), 0, "moves wait for the splits");
+    assert_eq!(Resharding::new(&cluster.state, &cluster.observed).shards_planned(), 8);
+    assert_eq!(cluster.run(10), (8, vec![1, 2, 3, 4]));
     cluster.stop(4);
     assert_eq!(cluster.run(HOURS), (8, vec![1, 2, 3]), "a member that is down counts");
     cluster.state.apply(&ControlCommand::RemoveNode { node: NodeId(4), removal: Removal::Dead });
@@ -174,6 +177,21 @@ fn replacement_of_a_dead_node_causes_no_split() {
         assert_eq!(cluster.run(HOURS).0, 4);
         assert_eq!(cluster.state.is_compact(), replaces.is_some());
     }
+}
+
+#[test]
+fn replacement_of_a_running_node_causes_no_split() {
+    let mut cluster = Cluster::new(3, 1);
+    for (old, new) in [(2, 4), (3, 5)] {
+        cluster.join(new, None);
+        assert_eq!(cluster.run(100).0, 1);
+        cluster.state.apply(&ControlCommand::LeaveNode { node: NodeId(old) });
+        assert_eq!(cluster.run(1_000), (1, vec![1]));
+        assert!(cluster.state.is_compact());
+    }
+    cluster.join(6, None);
+    cluster.state.apply(&ControlCommand::RequestShards { total: 4 });
+    assert!(cluster.run(1).0 >= 4, "the splits of an operator do not wait");
 }
 
 #[test]

@@ -36,11 +36,18 @@ pub struct ShardRules {
     /// How long two shards must be small before they merge, and how long the empty one stays for
     /// watches.
     pub merge_delay: Duration,
+    /// How long a cluster that may be compact must have one node too many before it spreads.
+    pub spread_delay: Duration,
 }
 
 impl Default for ShardRules {
     fn default() -> ShardRules {
-        ShardRules { bytes_max: 1 << 30, per_node_max: 8, merge_delay: Duration::from_secs(3600) }
+        ShardRules {
+            bytes_max: 1 << 30,
+            per_node_max: 8,
+            merge_delay: Duration::from_secs(3600),
+            spread_delay: Duration::from_secs(120),
+        }
     }
 }
 
@@ -48,6 +55,8 @@ impl Default for ShardRules {
 #[derive(Debug, Default)]
 pub struct Resharder {
     since: BTreeMap<(Rule, ShardId), Instant>,
+    /// Since when the cluster has had a reason to spread.
+    spread_since: Option<Instant>,
 }
 
 /// The change that a rule proposes for a shard.
@@ -87,10 +96,17 @@ impl Resharder {
             state.layout.migrations.iter().filter_map(|record| view.advance(record)).collect();
         let before = std::mem::take(&mut self.since);
         let Some(rules) = rules else { return commands };
+        let spread_wait = state.spread_wait(|node| observed.is_up(node), rules);
+        self.spread_since = spread_wait.map(|_| self.spread_since.unwrap_or(now));
         if state.rebalancing == Rebalancing::Paused {
             return commands;
         }
         let mut due = view.candidates(rules);
+        if self.spread_since.zip(spread_wait).is_some_and(|(since, wait)| now < since + wait)
+            && view.slots.shard_count() >= state.layout.shards_requested
+        {
+            due.retain(|(rule, ..)| !matches!(rule, Rule::Nodes | Rule::Load));
+        }
         due.retain(|&(rule, shard, candidate)| {
             let since = before.get(&(rule, shard)).copied().unwrap_or(now);
             self.since.insert((rule, shard), since);

@@ -7,7 +7,7 @@ use flotilla_protocol::verdict::{Finding, Symptom};
 use std::time::Duration;
 
 /// A machine that is quicker is never called slow.
-const FLOOR: Micros = Micros(20_000);
+pub(super) const FLOOR: Micros = Micros(20_000);
 /// A longer round trip is spent in queues.
 const DISTANCE_MAX: Micros = Micros(1_000_000);
 /// Load explains no probe that takes longer.
@@ -17,8 +17,6 @@ const BUSY_CPU_MIN: Micros = Micros(50_000);
 /// A busy node uses at least this many tenths of the median CPU time. The margin is small, because
 /// under equal quotas the followers of a hot leader use nearly as much as that leader can.
 const BUSY_CPU_TENTHS: u32 = 11;
-/// The only leader is starved below this share of the CPU time that a node has had before.
-const STARVED_CPU_PERCENT: u64 = 66;
 /// A node that uses less in a second has no thread with a lasting queue.
 const FULL_THREAD_CPU_MIN: Micros = Micros(250_000);
 /// An echo can wait when it is sent and when it returns, and a tick sees only a part of a wait.
@@ -30,7 +28,7 @@ const BUSY_DISK_BYTES_MIN: u64 = 1 << 20;
 pub(super) struct Medians {
     machine: MachineSample,
     round_trip: Micros,
-    /// A node that uses less CPU time is not busy with its processor.
+    /// Less CPU time does not explain late wake-ups.
     busy_cpu_min: Micros,
 }
 
@@ -62,11 +60,8 @@ impl Medians {
         }
     }
 
-    /// The only leader always works more than its followers, because they get their work from it.
-    /// So it must also get about the most CPU time that any node has had lately.
-    pub(super) fn for_only_leader(self, cpu_peak: Micros) -> Medians {
-        let share = u64::from(cpu_peak.0) * STARVED_CPU_PERCENT / 100;
-        Medians { busy_cpu_min: BUSY_CPU_MIN.max(Micros(share as u32)), ..self }
+    pub(super) fn with_busy_cpu_min(self, busy_cpu_min: Micros) -> Medians {
+        Medians { busy_cpu_min, ..self }
     }
 
     /// A slow processor comes first, because it slows the other probes too.
@@ -89,9 +84,9 @@ impl Medians {
     pub(super) fn is_busy(&self, symptom: Symptom, node: &Probes) -> bool {
         let own = node.machine;
         let works_more =
-            own.cpu >= self.busy_cpu_min && own.cpu.0 / BUSY_CPU_TENTHS >= self.machine.cpu.0 / 10;
+            own.cpu >= BUSY_CPU_MIN && own.cpu.0 / BUSY_CPU_TENTHS >= self.machine.cpu.0 / 10;
         match symptom {
-            Symptom::SlowProcessor => works_more,
+            Symptom::SlowProcessor => works_more && own.cpu >= self.busy_cpu_min,
             Symptom::UnsteadyLinks => {
                 // Work delays an echo only if the process waits for a core, or a thread is full.
                 let explains =

@@ -2,6 +2,7 @@
 //! can decide at once.
 
 use super::comparison::Medians;
+use super::cpu_history::CpuHistory;
 use super::failures::{Failures, MEMORY, SHORT_MEMORY};
 use super::{Record, VerdictChange, Verdicts};
 use flotilla_protocol::probes::{Micros, Probes};
@@ -22,8 +23,6 @@ const NEW_CAUSE_TIME: Duration = Duration::from_secs(10);
 const FORGET_TIME: Duration = Duration::from_secs(3_600);
 /// A sick node takes the verdict of another one only if it is this many times slower.
 const WORSE_FACTOR: u32 = 2;
-/// How long the highest use of CPU time shows what a machine can give.
-const PEAK_TIME: Duration = Duration::from_secs(3_600);
 /// Of two nodes, neither can be outvoted.
 const NODES_MIN: usize = 3;
 
@@ -61,8 +60,8 @@ struct Case {
     well_since: Option<Instant>,
     /// The last moment at which it had no verdict.
     free_at: Instant,
-    /// The most CPU time that it has used in a second lately, and when.
-    cpu_peak: (Micros, Instant),
+    has_slow_processor: bool,
+    cpu: CpuHistory,
 }
 
 impl Judge {
@@ -76,11 +75,19 @@ impl Judge {
         self.note_failures(members, &medians, now);
         let are_failures_rare = self.are_failures_rare(MEMORY, now);
         let are_rare_lately = self.are_failures_rare(SHORT_MEMORY, now);
-        let cpu_peak = self.note_cpu_peaks(members, verdicts, now);
+        self.forget_cpu_at_verdict(verdicts);
+        let cpu_peak = self.cases.values().map(|case| case.cpu.peak(now)).max().unwrap_or_default();
         for (node, case) in &mut self.cases {
             let seen = members[node];
-            let medians =
-                if seen.is_only_leader { medians.for_only_leader(cpu_peak) } else { medians };
+            let medians = if seen.is_only_leader {
+                medians.with_busy_cpu_min(case.cpu.busy_min(cpu_peak))
+            } else {
+                medians
+            };
+            if let Some(own) = seen.probes {
+                let is_busy = seen.is_only_leader && medians.is_busy(Symptom::SlowProcessor, &own);
+                case.cpu.note(own.machine, is_busy, now);
+            }
             if !verdicts.avoids(*node) {
                 case.free_at = now;
             }
@@ -109,22 +116,20 @@ impl Judge {
         }
     }
 
-    /// Returns the highest one. A node with a verdict loses its peak, so that the leadership does
-    /// not keep moving after all nodes have got a lower quota.
-    fn note_cpu_peaks(
-        &mut self,
-        members: &IdMap<NodeId, Sighting>,
-        verdicts: &Verdicts,
-        now: Instant,
-    ) -> Micros {
+    /// All nodes may have got a lower quota. With their old figures, the leadership would keep
+    /// moving.
+    fn forget_cpu_at_verdict(&mut self, verdicts: &Verdicts) {
+        let mut is_new = false;
         for (node, case) in &mut self.cases {
-            let cpu = members[node].probes.map_or(Micros(0), |own| own.machine.cpu);
-            let (peak, at) = case.cpu_peak;
-            if cpu >= peak || now >= at + PEAK_TIME || verdicts.avoids(*node) {
-                case.cpu_peak = (cpu, now);
+            let is_slow = verdicts.of(*node).is_some_and(|it| it.symptom == Symptom::SlowProcessor);
+            is_new |= is_slow && !case.has_slow_processor;
+            case.has_slow_processor = is_slow;
+        }
+        if is_new {
+            for case in self.cases.values_mut() {
+                case.cpu = CpuHistory::default();
             }
         }
-        self.cases.values().map(|case| case.cpu_peak.0).max().unwrap_or_default()
     }
 
     fn present(&self) -> impl Iterator<Item = &Case> {

@@ -4,6 +4,7 @@
 //! their findings into commands. A verdict changes no vote and no replica.
 
 mod comparison;
+mod cpu_history;
 mod failures;
 mod judge;
 #[cfg(test)]

@@ -131,21 +131,60 @@ fn only_leader_is_busy_at_its_limit_and_sick_when_it_gets_much_less() {
     assert_eq!(court.wait(120), []);
 }
 
-#[test]
-fn leadership_comes_to_rest_after_all_nodes_got_a_lower_quota() {
+/// Runs phases of CPU time, lateness and seconds. Returns how often the leadership has moved. As in
+/// the planner, the successor is the lowest node without a verdict.
+fn moves_in(phases: &[(u32, u32, u32)]) -> u32 {
     let mut court = Court::of(3);
-    lead_alone(&mut court, 1, 900, 0);
-    court.wait(30);
-    let mut leader = 1;
-    let mut moves = 0;
-    for _ in 0..1_800 {
-        lead_alone(&mut court, leader, 150, 60);
-        if court.wait(1).iter().any(|(node, _)| *node == leader) {
-            leader = leader % 3 + 1;
-            moves += 1;
+    let (mut leader, mut moves) = (1, 0);
+    for &(cpu, wake, seconds) in phases {
+        for _ in 0..seconds {
+            lead_alone(&mut court, leader, cpu, wake);
+            court.wait(1);
+            if court.verdicts.avoids(NodeId(leader)) {
+                leader = (1..=3).find(|node| !court.verdicts.avoids(NodeId(*node))).unwrap();
+                moves += 1;
+            }
         }
     }
-    assert!((1..=3).contains(&moves), "{moves} moves");
+    moves
+}
+
+#[test]
+fn leadership_comes_to_rest_after_all_nodes_got_a_lower_quota() {
+    assert_eq!(moves_in(&[(900, 0, 120), (150, 60, 1_800)]), 1);
+}
+
+#[test]
+fn only_leader_that_turns_late_under_a_steady_load_is_sick() {
+    for (cpu, wake) in [(100, 25), (300, 60), (330, 190)] {
+        assert_eq!(moves_in(&[(cpu * 9 / 10, 0, 120), (cpu, wake, 5)]), 1, "{cpu} ms");
+    }
+    let after_a_busy_time = [(60, 0, 120), (100, 60, 60), (300, 0, 120), (300, 60, 5)];
+    assert_eq!(moves_in(&after_a_busy_time), 1);
+}
+
+#[test]
+fn only_leader_that_fills_its_machine_stays() {
+    for cpu in [600, 1_000, 1_900] {
+        assert_eq!(moves_in(&[(cpu, 0, 120), (cpu, 60, 120)].repeat(5)), 0, "{cpu} ms");
+    }
+    let cpu_rises_first = [(60, 0, 120), (300, 0, 10), (300, 60, 600)];
+    assert_eq!(moves_in(&cpu_rises_first), 0);
+    let near_a_small_quota = [(290, 0, 120), (300, 60, 120)].repeat(5);
+    assert_eq!(moves_in(&near_a_small_quota), 1, "the successor shows that it is the load");
+}
+
+#[test]
+fn earlier_peak_does_not_blame_the_links_of_the_only_leader() {
+    let mut court = Court::of(3);
+    lead_alone(&mut court, 1, 1_500, 0);
+    court.wait(60);
+    lead_alone(&mut court, 1, 400, 0);
+    let leader = court.probes(1);
+    (leader.round_trip, leader.is_steady) = (ms(60), false);
+    assert_eq!(court.wait(60), []);
+    lead_alone(&mut court, 1, 30, 0);
+    assert_eq!(court.wait(4), [(1, Symptom::UnsteadyLinks)]);
 }
 
 #[test]

@@ -86,3 +86,22 @@ fn set_shards_makes_a_cluster_compact_and_spreads_it_again() {
     let (_, output, warning) = cluster.run(&["cluster", "set-shards", "1", "--dry-run"]);
     assert!(warning.contains("split --total 0"), "{output}{warning}");
 }
+
+#[test]
+fn waiting_set_shards_does_not_undo_a_later_one() {
+    let mut cluster = TestCluster::start_with(3, &[]);
+    // No shard splits or merges while one of its replicas is down.
+    cluster.kill(2);
+    let is_down = || cluster.status().nodes.iter().any(|node| node.state == "down");
+    cluster.wait_for("a node that is down", || is_down().then_some(()));
+    let endpoints = cluster.endpoints();
+    let first = std::thread::spawn(move || {
+        flotilla(&["cluster", "set-shards", "1", "--endpoint", &endpoints])
+    });
+    cluster.wait_for("the first minimum", || (cluster.status().shards_min == 1).then_some(()));
+    cluster.command(&["set-shards", "6", "--no-wait"]);
+    cluster.wait_for("the end of the first command", || first.is_finished().then_some(()));
+    let (code, _, error) = first.join().unwrap();
+    assert!(code != 0 && error.contains("has changed the minimum to 6"), "{error}");
+    assert_eq!(cluster.status().shards_min, 6);
+}

@@ -2,7 +2,7 @@
 //! families further nodes join late.
 
 use crate::clients::history::Moment;
-use crate::scenario::{Family, Scenario};
+use crate::scenario::{Family, SPREAD_DELAY, Scenario};
 use crate::verdict::desired;
 use crate::world::{SimEvent, World};
 use flotilla_control::ShardRules;
@@ -45,7 +45,8 @@ pub(crate) fn adapt(seed: u64, scenario: &mut Scenario) -> bool {
     let workload = &scenario.workload;
     let bytes_max = workload.value_bytes_max as u64 + u64::from(workload.cold_keys) * 30;
     let merge_delay = Duration::from_millis(rng.between(1_000, 5_000));
-    let rules = ShardRules { bytes_max, merge_delay, ..ShardRules::default() };
+    let rules =
+        ShardRules { bytes_max, merge_delay, spread_delay: SPREAD_DELAY, ..ShardRules::default() };
     scenario.node.shard_rules.get_or_insert(rules);
     true
 }

@@ -14,7 +14,7 @@ use flotilla_protocol::status::ClusterStatus;
 use flotilla_sim::calls::clients::{Client, words};
 use flotilla_sim::machine::network::HostNumber;
 use flotilla_sim::machine::sickness::Sickness;
-use flotilla_sim::scenario::Scenario;
+use flotilla_sim::scenario::{SPREAD_DELAY, Scenario};
 use flotilla_sim::world::World;
 use flotilla_types::failure_detection::DOWN_AFTER;
 use flotilla_types::{GroupId, Rng};
@@ -28,7 +28,12 @@ const ACCOUNTS: u64 = 32;
 
 fn with_rules(hosts: usize, shards: u32, merge_delay: Duration) -> Scenario {
     let mut scenario = quiet(hosts, shards);
-    let rules = ShardRules { bytes_max: SHARD_BYTES_MAX, merge_delay, ..ShardRules::default() };
+    let rules = ShardRules {
+        bytes_max: SHARD_BYTES_MAX,
+        merge_delay,
+        spread_delay: SPREAD_DELAY,
+        ..ShardRules::default()
+    };
     scenario.node.shard_rules = Some(rules);
     scenario
 }
@@ -187,6 +192,25 @@ fn cluster_splits_for_size_spreads_on_five_nodes_and_shrinks_without_errors() {
 }
 
 #[test]
+fn running_node_is_replaced_without_a_split() {
+    let mut scenario = Scenario { late_hosts: 1, ..quiet(4, 1) };
+    scenario.node.shard_rules = Some(ShardRules::default());
+    let mut world = start(scenario);
+    assert!(settle(&mut world, 1, 1));
+    world.start(3);
+    run_for(&mut world, seconds(20));
+    let meanwhile = status(&mut world).expect("a status");
+    assert_eq!(
+        (meanwhile.compact, meanwhile.shards_total, meanwhile.shards_planned),
+        (false, 1, 8)
+    );
+    let listed = world.hosts[0].running().expect("it runs").node.view().compact_members();
+    assert_eq!(listed.len(), 4, "`CLUSTER` must list all nodes");
+    remove(&mut world, 1);
+    assert!(settle(&mut world, 1, 1));
+}
+
+#[test]
 fn six_shards_become_one_and_spread_again_without_errors() {
     let mut world = start_with_executors(1, with_rules(3, 6, seconds(3_600)));
     let load = Load::start(&mut world);
@@ -293,6 +317,23 @@ fn starved_leader_loses_its_shards_and_its_clients() {
     run_for(&mut world, seconds(70));
     assert!(status(&mut world).expect("a status").members().all(|node| node.verdict.is_none()));
     assert_eq!(only_node(&mut world, 0..3), successor);
+}
+
+#[test]
+fn unfit_leader_hands_over_straight_to_its_successor() {
+    for seed in 1..=3 {
+        let (mut world, old) = gathered(seed, 3);
+        let shards = status(&mut world).expect("a status").shards;
+        world.hosts[old].sickness.syncs = Duration::from_millis(300);
+        let mut seen = BTreeSet::new();
+        for _ in 0..5_000 {
+            run_for(&mut world, Duration::from_millis(5));
+            seen.extend(shards.iter().filter_map(|shard| leader(&mut world, shard.id.group())));
+        }
+        let successor = only_node(&mut world, (0..3).filter(|host| *host != old));
+        assert_ne!(successor, old);
+        assert_eq!(seen, [old, successor].into(), "seed {seed}");
+    }
 }
 
 #[test]

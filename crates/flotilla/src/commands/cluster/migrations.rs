@@ -14,6 +14,17 @@ use std::time::Duration;
 
 /// Requests a split or a merge, and waits for its end.
 pub(super) async fn run(task: &TaskArgs, path: &str, parameters: &str) -> Result<(), CommandError> {
+    follow(task, async |show| {
+        task.repeat_until_interrupted(Method::POST, path, parameters, show).await
+    })
+    .await
+}
+
+/// `wait` shows each response but the last one, which it returns unless it is interrupted.
+pub(super) async fn follow(
+    task: &TaskArgs,
+    wait: impl AsyncFnOnce(&mut dyn FnMut(&Response)) -> Result<Option<Response>, CommandError>,
+) -> Result<(), CommandError> {
     let bar = task.progress_bar("{msg}");
     let mut moved = BTreeSet::new();
     let mut printed = BTreeSet::new();
@@ -22,8 +33,8 @@ pub(super) async fn run(task: &TaskArgs, path: &str, parameters: &str) -> Result
             bar.suspend(|| warn(warning));
         }
     };
-    let show = |response: &Response| {
-        if let Ok(ReshardTask { shards_total, shards_planned, migrations, warnings }) =
+    let mut show = |response: &Response| {
+        if let Ok(ReshardTask { shards_total, shards_planned, migrations, warnings, .. }) =
             parse(response)
         {
             warn_once(warnings);
@@ -39,7 +50,7 @@ pub(super) async fn run(task: &TaskArgs, path: &str, parameters: &str) -> Result
             ));
         }
     };
-    let response = task.repeat_until_interrupted(Method::POST, path, parameters, show).await;
+    let response = wait(&mut show).await;
     bar.finish_and_clear();
     let response = response?.context(
         "interrupted: the cluster continues; `flotilla cluster status` shows the progress",
@@ -50,7 +61,7 @@ pub(super) async fn run(task: &TaskArgs, path: &str, parameters: &str) -> Result
     for ([first, last], source, target) in moved {
         print_line(&format!("slots {first}-{last} moved from {source} to {target}"))?;
     }
-    let ReshardTask { shards_total, shards_planned, migrations, warnings } = parse(&response)?;
+    let ReshardTask { shards_total, shards_planned, migrations, warnings, .. } = parse(&response)?;
     warn_once(warnings);
     let verb = if task.dry_run { "would" } else { "will" };
     for MigrationStatus { source, target, slots: [first, last], bytes_total, .. } in migrations {

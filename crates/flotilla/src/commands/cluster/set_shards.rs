@@ -3,9 +3,13 @@
 use super::migrations;
 use super::task::TaskArgs;
 use crate::commands::CommandError;
+use anyhow::anyhow;
 use clap::Args;
+use flotilla_client::{Method, Request, Response};
 use flotilla_protocol::status::ClusterStatus;
 use flotilla_types::SLOT_COUNT;
+
+const PATH: &str = "/v1/cluster/set-shards";
 
 #[derive(Args, Debug)]
 pub(super) struct SetShardsArgs {
@@ -19,8 +23,36 @@ pub(super) struct SetShardsArgs {
 
 impl SetShardsArgs {
     pub(super) async fn run(self) -> Result<(), CommandError> {
-        let parameters = format!("count={}", self.count);
-        migrations::run(&self.task, "/v1/cluster/set-shards", &parameters).await
+        migrations::follow(&self.task, async |show| self.wait(show).await).await
+    }
+
+    async fn wait(
+        &self,
+        show: &mut dyn FnMut(&Response),
+    ) -> Result<Option<Response>, CommandError> {
+        let TaskArgs { dry_run, no_wait, .. } = self.task;
+        let count = self.count;
+        let request = Request::new(Method::POST, format!("{PATH}?count={count}&dry_run={dry_run}"));
+        // Repeating the request itself would undo the later choice of another operator.
+        let poll = format!("count={count}&dry_run=true");
+        loop {
+            let response = self.task.target.send_with_retries(&request).await?;
+            if response.status != 202 || dry_run || no_wait {
+                return Ok(Some(response));
+            }
+            show(&response);
+            let last = self.task.repeat_until_interrupted(Method::POST, PATH, &poll, &mut *show);
+            let Some(last) = last.await? else { return Ok(None) };
+            let task = migrations::parse(&last)?;
+            if task.shards_min != count {
+                let other = task.shards_min;
+                return Err(anyhow!("another command has changed the minimum to {other}").into());
+            }
+            // Otherwise a shard has split meanwhile, and the request must cover the new one too.
+            if task.migrations.is_empty() && task.shards_total == task.shards_planned {
+                return Ok(Some(last));
+            }
+        }
     }
 }
 

@@ -136,8 +136,10 @@ fn text(status: &ClusterStatus, databases: &[DatabaseStatus]) -> String {
         ));
     }
     if status.shards_planned > status.shards_total {
+        let waits = status.shards_min == 1 && status.migrations.is_empty();
+        let verb = if waits { "will split soon" } else { "are splitting" };
         lines.push(format!(
-            "shards are splitting: {} now, {} planned",
+            "shards {verb}: {} now, {} planned",
             status.shards_total, status.shards_planned
         ));
     }

@@ -92,11 +92,18 @@ impl Review<'_> {
         // The planner would choose another node for a compact cluster at once.
         let is_unfit =
             |node: NodeId| control.is_compact() && self.observed.degraded.contains(&node);
+        let lacks_leading_replica = |node: NodeId| {
+            control.leading_group().is_some_and(|leading| {
+                let mut voters = control.groups[&leading].voters.iter();
+                !voters.any(|voter| voter.node == node && self.observed.is_intact(leading, voter))
+            })
+        };
         let may_lead = |node: NodeId| {
             is_up(node)
                 && control.is_active(node)
                 && !control.verdicts.avoids(node)
                 && !is_unfit(node)
+                && !lacks_leading_replica(node)
         };
         let voters = || record.voters.iter().map(|member| member.node);
         // The planner would undo a move to any other node.
@@ -136,6 +143,12 @@ impl Review<'_> {
                     "{name} is unfit to lead: see `flotilla cluster status`, or name another node"
                 )));
             }
+            if lacks_leading_replica(node) {
+                return Err(refusal(format!(
+                    "{name} has no intact replica of the first shard, whose leader leads all: wait \
+                     for its repair, or name another node"
+                )));
+            }
             if !may_lead(node) {
                 return Err(refusal(format!("{name} is being drained: name another node")));
             }
@@ -173,7 +186,22 @@ mod tests {
     use crate::cluster::Reports;
     use crate::fixtures::{SHARD, context};
     use flotilla_control::{GroupRecord, NodeHealth, NodeState, Observed};
-    use flotilla_types::{Member, ReplicaId};
+    use flotilla_types::{Member, ReplicaId, ReplicaKey};
+
+    #[test]
+    fn chosen_node_needs_an_intact_replica_of_the_first_shard() {
+        let mut cx = context();
+        cx.control.adopt_first_shards();
+        assert!(cx.control.is_compact());
+        let reports = Reports::new(cx.now.instant);
+        let up = Observed { nodes: [(NodeId(1), NodeHealth::Up)].into(), ..Observed::default() };
+        let replica = cx.control.groups[&SHARD.group].voters[0].replica;
+        let damaged = Observed { damaged: [ReplicaKey { replica, ..SHARD }].into(), ..up.clone() };
+        let is_allowed = [up, damaged].map(|observed| {
+            Review { cx: &cx, reports: &reports, observed }.choose_leader(0, Some("n1")).is_ok()
+        });
+        assert_eq!(is_allowed, [true, false]);
+    }
 
     #[test]
     fn moved_leader_is_exchanged_if_leaders_would_be_unbalanced() {

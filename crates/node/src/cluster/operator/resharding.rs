@@ -154,6 +154,7 @@ impl Review<'_> {
         ReshardTask {
             shards_total: control.layout.slots.shard_count(),
             shards_planned: Resharding::new(control, &self.observed).shards_planned(),
+            shards_min: self.cx.control.shard_minimum(),
             migrations: records.map(|record| record.status(control, &self.observed)).collect(),
             warnings: Vec::new(),
         }

@@ -84,9 +84,10 @@ impl View<'_> {
         members.filter(|id| !self.is_reachable(*id)).collect()
     }
 
-    /// The members that answer, if the cluster is compact.
+    /// The members that answer, if the cluster may be compact. It keeps its few shards while one
+    /// more member replaces another.
     pub fn compact_members(&self) -> Vec<NodeId> {
-        if !self.cx.control.is_compact() {
+        if !self.cx.control.may_be_compact() {
             return Vec::new();
         }
         let members = self.cx.control.members().map(|(id, _)| id);
@@ -111,6 +112,10 @@ impl View<'_> {
                 && self.cx.peers.has_late_links(self.cx.now.instant),
             ranks: ranks.filter(|(id, _)| self.cx.is_fit(*id)).collect(),
             is_compact: control.is_compact(),
+            spread_wait: control.spread_wait(
+                |id| self.is_reachable(id),
+                self.cx.config.shard_rules.unwrap_or_default(),
+            ),
             is_cut_off: self.is_cut_off(),
             is_losing_contact,
             is_ready: self.is_ready(),

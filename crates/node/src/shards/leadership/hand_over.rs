@@ -4,6 +4,7 @@ use crate::shards::replica::table::Replicas;
 use crate::shards::snapshot::sender::Transfers;
 use crate::turn::{Context, Fitness};
 use flotilla_types::{GroupId, IdMap, Instant, NodeId, ReplicaId};
+use std::cmp::Reverse;
 use std::time::Duration;
 
 /// Leaderships of a group are handed over at most this often.
@@ -68,8 +69,8 @@ pub(super) fn transfer(group: GroupId, to: ReplicaId, replicas: &mut Replicas) {
     }
 }
 
-/// The voter that should lead a group instead of this node: the fittest one,
-/// then the one with the longest log.
+/// The voter that should lead a group instead of this node: the fittest one, then the one that a
+/// compact cluster will choose anyway, then the one with the longest log.
 pub(super) fn best_successor(
     group: GroupId,
     replicas: &Replicas,
@@ -80,9 +81,14 @@ pub(super) fn best_successor(
         |id: ReplicaId| replica.group.progress(id).filter(|p| p.recently_active && !p.in_snapshot);
     let others =
         replica.group.membership().voters.iter().filter(|(id, _)| **id != replica.key().replica);
-    let candidates = others
-        .filter_map(|(id, node)| Some((cx.fitness(*node), progress(*id)?.matched, *id, *node)));
-    candidates.max().map(|(_, _, id, node)| (id, node))
+    let follows_ranks = group != GroupId::CONTROL && cx.control.is_compact();
+    let rank = |id: ReplicaId, node: NodeId| {
+        (follows_ranks && replica.group.is_caught_up(id)).then(|| cx.control.leader_rank(node))?
+    };
+    let candidates = others.filter_map(|(id, node)| {
+        Some((cx.fitness(*node), rank(*id, *node).map(Reverse), progress(*id)?.matched, *id, *node))
+    });
+    candidates.max().map(|(.., id, node)| (id, node))
 }
 
 /// Hands over the leadership of a group, if there is another voter.

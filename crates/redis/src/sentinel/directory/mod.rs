@@ -6,7 +6,7 @@
 //! link between two nodes does not send clients back and forth.
 //!
 //! Nodes that `prefer-leaders` names are chosen first, and claim the buckets of the others. So is
-//! the chosen node of a compact cluster, until it is short of connections.
+//! the chosen node of a compact cluster, until it is short of connections or the cluster spreads.
 
 #[cfg(test)]
 mod tests;
@@ -50,6 +50,10 @@ pub(super) struct Directory {
     ranks: IdMap<NodeId, usize>,
     /// The last claim of buckets, or the last reason against one.
     steady_since: Instant,
+    /// The cluster is compact, or has not spread since it was.
+    is_gathered: bool,
+    /// Since when it has had a reason to spread.
+    spread_since: Option<Instant>,
 
     /// When this node was last the choice for each bucket.
     chosen_at: IdMap<Bucket, Instant>,
@@ -125,6 +129,8 @@ impl Directory {
             avoided: Vec::new(),
             ranks: IdMap::new(),
             steady_since: Instant::ZERO,
+            is_gathered: false,
+            spread_since: None,
 
             chosen_at: IdMap::new(),
             phase: Phase::CutOff,
@@ -287,9 +293,13 @@ impl Directory {
             self.steady_since = now;
         }
         self.ranks.clone_from(&seen.ranks);
-        self.own.connections = seen.is_compact.then_some(self.connections);
+        let spreads = self.note_spreading(seen, now);
+        self.own.connections = self.is_gathered.then_some(self.connections);
         self.revise_choices();
-        if self.phase == Phase::Current && is_crowded(&self.own) {
+        // With `prefer-leaders`, the buckets stay or are claimed.
+        if self.phase == Phase::Current
+            && (is_crowded(&self.own) || (spreads && self.ranks.is_empty()))
+        {
             self.share_buckets();
         }
         if now >= self.steady_since + STEADY_TIME {
@@ -298,6 +308,16 @@ impl Directory {
         }
         let own = self.own.choices.iter().filter(|(_, choice)| choice.node == self.own.node);
         self.chosen_at.extend(own.map(|(bucket, _)| (*bucket, now)));
+    }
+
+    /// Returns true once after the cluster was compact, when its clients should spread.
+    fn note_spreading(&mut self, seen: &Observation, now: Instant) -> bool {
+        self.spread_since = seen.spread_wait.map(|_| self.spread_since.unwrap_or(now));
+        let is_due =
+            self.spread_since.zip(seen.spread_wait).is_some_and(|(at, wait)| now >= at + wait);
+        let spreads = self.is_gathered && is_due && self.phase == Phase::Current;
+        self.is_gathered = seen.is_compact || (self.is_gathered && !spreads);
+        spreads
     }
 
     pub(super) fn handle_stop(&mut self) {

@@ -11,6 +11,7 @@ struct Network {
     avoided: Vec<NodeId>,
     ranks: IdMap<NodeId, usize>,
     is_compact: bool,
+    spread_wait: Option<Duration>,
     now: Instant,
 }
 
@@ -38,6 +39,7 @@ impl Network {
             avoided: Vec::new(),
             ranks: IdMap::new(),
             is_compact: false,
+            spread_wait: None,
             now: Instant::ZERO,
         };
         network.run(20);
@@ -66,6 +68,7 @@ impl Network {
                     avoided: self.avoided.clone(),
                     ranks: self.ranks.clone(),
                     is_compact: self.is_compact,
+                    spread_wait: self.spread_wait,
                     other_members: others.collect(),
                     is_losing_contact: false,
                     is_cut_off: linked.len() < unreachable.len(),
@@ -172,6 +175,31 @@ fn chosen_node_has_all_clients_only_while_they_fit() {
     assert_eq!(network.run_with_clients(|_| 24).1, 0);
     assert_eq!(network.run_with_clients(|_| 8).1, 0, "they would fit, but without a margin");
     assert_eq!(network.run_with_clients(|_| 7).0, [448, 0, 0]);
+}
+
+#[test]
+fn clients_spread_with_the_cluster_unless_their_node_is_preferred() {
+    for is_preferred in [false, true] {
+        let mut network = Network::compact();
+        (network.is_compact, network.spread_wait) = (false, Some(Duration::from_secs(90)));
+        network.ranks.retain(|node, _| is_preferred && node.0 == 0);
+        assert_eq!(network.run_with_clients(|_| 1), ([64, 0, 0], 0));
+        network.run_with_clients(|_| 1);
+        let expected = if is_preferred { vec![0; 64] } else { Network::new(3).ask(0) };
+        network.assert_all_answer(&expected);
+    }
+}
+
+#[test]
+fn clients_stay_during_a_replacement_while_they_fit() {
+    let mut network = Network::compact();
+    network.is_compact = false;
+    network.ranks.clear();
+    for wait in [Some(Duration::from_secs(90)), None].repeat(2) {
+        network.spread_wait = wait;
+        assert_eq!(network.run_with_clients(|_| 11), ([704, 0, 0], 0));
+    }
+    assert!(network.run_with_clients(|_| 12).0[0] < 400);
 }
 
 #[test]
@@ -333,6 +361,7 @@ fn assert_stands_back(has_late_links: bool, time: Duration) {
         avoided: Vec::new(),
         ranks: IdMap::new(),
         is_compact: false,
+        spread_wait: None,
         has_late_links,
         other_members: (1..3).map(NodeId).collect(),
         unreachable: vec![NodeId(1), NodeId(2)],

@@ -17,7 +17,7 @@ use flotilla_types::Rng;
 use std::cell::Cell;
 use std::path::Path;
 use std::rc::Rc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
@@ -111,7 +111,11 @@ impl Run<'_> {
             spec.join = vec![self.shared.http_addresses[0]];
             self.cluster.add(spec)?;
             self.cluster.wait_all_ready().await?;
-            self.measure(stage, |view| !view.compact && view.shards.len() >= nodes, report).await?;
+            let has_spread = |view: &ClusterStatus| !view.compact && view.shards.len() >= nodes;
+            // The fourth node may have come to replace another, so the cluster waits two minutes.
+            let time_max = settle_time_max + Duration::from_secs(120);
+            self.cluster.operator().wait_until(time_max, has_spread).await?;
+            self.measure(stage, has_spread, report).await?;
         }
         for node in [NODES + 1, NODES] {
             let path = format!("/v1/cluster/nodes/{}", self.cluster.name(node));
