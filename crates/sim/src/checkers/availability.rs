@@ -175,6 +175,11 @@ impl World {
         let mut served: Vec<HostNumber> =
             (0..self.hosts.len()).filter(|host| self.is_member(*host)).collect();
         for (group, (leader, view)) in latest {
+            // A node that is cut off keeps its replica of an emptied shard, which serves no slot.
+            let mut running = self.hosts.iter_mut().filter_map(|host| host.running());
+            if running.any(|own| own.node.control().is_dropped(group)) {
+                continue;
+            }
             let members = &view.membership;
             let host_of = |node| self.hosts.iter().position(|host| host.node_id() == Some(node));
             let reaches = |a, b| a == b || self.network.is_passable(a, b);

@@ -26,7 +26,8 @@ pub(super) async fn follow(
     wait: impl AsyncFnOnce(&mut dyn FnMut(&Response)) -> Result<Option<Response>, CommandError>,
 ) -> Result<(), CommandError> {
     let bar = task.progress_bar("{msg}");
-    let mut moved = BTreeSet::new();
+    let mut moved = Vec::new();
+    let mut is_accepted = false;
     let mut printed = BTreeSet::new();
     let mut warn_once = |warnings: Vec<String>| {
         for warning in warnings.into_iter().filter(|one| printed.insert(one.clone())) {
@@ -38,11 +39,12 @@ pub(super) async fn follow(
             parse(response)
         {
             warn_once(warnings);
-            moved.extend(
-                migrations
-                    .iter()
-                    .map(|migration| (migration.slots, migration.source, migration.target)),
-            );
+            is_accepted = !task.dry_run;
+            for MigrationStatus { slots, source, target, .. } in &migrations {
+                if !moved.contains(&(*slots, *source, *target)) {
+                    moved.push((*slots, *source, *target));
+                }
+            }
             bar.set_message(format!(
                 "{}{} now, {shards_planned} planned",
                 migration_table(&migrations),
@@ -52,9 +54,13 @@ pub(super) async fn follow(
     };
     let response = wait(&mut show).await;
     bar.finish_and_clear();
-    let response = response?.context(
-        "interrupted: the cluster continues; `flotilla cluster status` shows the progress",
-    )?;
+    let response = response?.context(if is_accepted {
+        "interrupted: the cluster continues; `flotilla cluster status` shows the progress"
+    } else if task.dry_run {
+        "interrupted; nothing was changed"
+    } else {
+        "interrupted before the cluster answered, so it may not have begun: run the command again"
+    })?;
     if task.json {
         return print_json(&response.body);
     }

@@ -2,7 +2,7 @@
 
 use super::migrations;
 use super::task::TaskArgs;
-use crate::commands::CommandError;
+use crate::commands::{CommandError, print_line};
 use anyhow::anyhow;
 use clap::Args;
 use flotilla_client::{Method, Request, Response};
@@ -13,8 +13,8 @@ const PATH: &str = "/v1/cluster/set-shards";
 
 #[derive(Args, Debug)]
 pub(super) struct SetShardsArgs {
-    /// With 1, a cluster is compact while it has no more nodes than replicas: its shards merge, and
-    /// one node leads them all.
+    /// The new minimum, from 1 to 16384. With 1, a cluster is compact while each node has all data:
+    /// its shards merge, and one node leads them all.
     #[arg(value_parser = clap::value_parser!(u32).range(1..=i64::from(SLOT_COUNT)))]
     count: u32,
     #[command(flatten)]
@@ -23,7 +23,12 @@ pub(super) struct SetShardsArgs {
 
 impl SetShardsArgs {
     pub(super) async fn run(self) -> Result<(), CommandError> {
-        migrations::follow(&self.task, async |show| self.wait(show).await).await
+        migrations::follow(&self.task, async |show| self.wait(show).await).await?;
+        if self.task.json {
+            return Ok(());
+        }
+        let verb = if self.task.dry_run { "would be" } else { "is now" };
+        print_line(&format!("its minimum {verb} {}", self.count))
     }
 
     async fn wait(
@@ -58,12 +63,14 @@ impl SetShardsArgs {
 
 /// The minimum, and whether the cluster is compact. Earlier releases report neither.
 pub(crate) fn summary(status: &ClusterStatus) -> Option<String> {
-    Some(match status.shards_min {
-        0 => return None,
-        _ if status.compact => {
-            "the cluster is compact: it keeps at least 1 shard, and one node leads all".to_owned()
-        }
-        1 => "the cluster keeps at least 1 shard".to_owned(),
-        count => format!("the cluster keeps at least {count} shards"),
+    let leaders = status.members().filter(|node| node.leaders > 0);
+    let leaders = Vec::from_iter(leaders.map(|node| node.name.as_str()));
+    Some(match (status.shards_min, &leaders[..]) {
+        (0, _) => return None,
+        (_, []) if status.compact => "the cluster is compact, but no node leads now".to_owned(),
+        (_, [name]) if status.compact => format!("the cluster is compact: {name} is its leader"),
+        _ if status.compact => "the cluster is compact: its leaders are gathering".to_owned(),
+        (1, _) => "the cluster keeps at least 1 shard, and is not compact".to_owned(),
+        (count, _) => format!("the cluster keeps at least {count} shards"),
     })
 }

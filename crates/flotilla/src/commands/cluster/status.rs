@@ -136,8 +136,7 @@ fn text(status: &ClusterStatus, databases: &[DatabaseStatus]) -> String {
         ));
     }
     if status.shards_planned > status.shards_total {
-        let waits = status.shards_min == 1 && status.migrations.is_empty();
-        let verb = if waits { "will split soon" } else { "are splitting" };
+        let verb = if status.migrations.is_empty() { "wait to split" } else { "are splitting" };
         lines.push(format!(
             "shards {verb}: {} now, {} planned",
             status.shards_total, status.shards_planned

@@ -395,7 +395,10 @@ fn shards(facts: &Facts) -> Judgement {
     };
     (
         (!down.is_empty()).then(problem).into_iter().collect(),
-        Some(format!("all {} have a leader", shards.len())),
+        Some(match shards.len() {
+            1 => "the only one has a leader".to_owned(),
+            count => format!("all {count} have a leader"),
+        }),
     )
 }
 

@@ -16,7 +16,7 @@ pub(super) fn summary(status: &ClusterStatus) -> Option<String> {
     let summary = set_shards::summary(status)?;
     let could_be_compact = Feature::ShardSetting.is_allowed_at(status.format_level)
         && status.members().count() <= status.replicas_desired as usize;
-    if status.compact || !could_be_compact || status.shards_total == 1 {
+    if status.compact || !could_be_compact {
         return Some(summary);
     }
     Some(format!(
