@@ -33,7 +33,7 @@ pub(crate) struct Succession {
 enum Rivals {
     #[default]
     Silent,
-    /// All that have campaigned have all entries of this replica.
+    /// All that it has answered have all entries of this replica.
     Complete,
     /// One of them lacks entries of this replica.
     Behind,
@@ -131,6 +131,8 @@ impl Group {
             MessageKind::Append | MessageKind::Heartbeat | MessageKind::Snapshot => {
                 return (message.term() >= self.term()).then_some(Sign::Leader);
             }
+            // The rival gets no answer, so this attempt may fail.
+            MessageKind::PreVote if end >= self.end() && !self.misses_leader() => return None,
             MessageKind::PreVote if end >= self.end() => {
                 if is_new {
                     self.give_up_plan_for(message, end);
@@ -152,7 +154,7 @@ impl Group {
     /// Several replicas plan their campaigns at the same moment, and would split the vote. So the
     /// first one continues, and of two whose pre-votes cross, the greater one.
     fn give_up_plan_for(&mut self, rival: &Message, end: (Term, LogIndex)) {
-        if self.succession.plan.is_none() || !self.misses_leader() {
+        if self.succession.plan.is_none() {
             return;
         }
         if self.role() == RaftRole::PreCandidate {
