@@ -1,63 +1,63 @@
 //! Estimates how much data a restore loads into each slot, and where an empty shard should split
 //! for it.
 //!
-//! A removal does not name the size of its row. So a slot counts with the rows that it keeps, each
-//! of the mean size of its new rows.
+//! A removal does not name the size of its row, and an archive has only the last change of a row
+//! in each file. So sums of changes say little. Instead, this follows a sample of the rows through
+//! all their changes. The chance of a row to be in it rises with its size.
 
 use crate::Block;
 use flotilla_protocol::keyspace::even_range;
-use flotilla_protocol::watch::ChangeKind;
-use flotilla_types::{SLOT_COUNT, Slots};
+use flotilla_types::{Slot, Slots};
+use std::collections::BTreeMap;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-#[derive(Debug)]
+/// They take about 3 MB. With fewer rows, the sizes are exact.
+const SAMPLE_ROWS_MAX: usize = 1 << 16;
+
+#[derive(Debug, Default)]
 pub struct SlotSizes {
-    by_slot: Vec<Rows>,
+    /// The size of each row, by its slot and the hash of its key.
+    sample: BTreeMap<(u16, u64), u64>,
+    /// All rows of this size are in the sample. A smaller one in it stands for this many bytes.
+    unit_bytes: u64,
 }
 
-#[derive(Clone, Copy, Debug, Default)]
-struct Rows {
-    created: u64,
-    created_bytes: u64,
-    removed: u64,
-}
-
-impl Rows {
-    fn bytes(&self) -> u64 {
-        self.created.saturating_sub(self.removed) * (self.created_bytes / self.created.max(1))
-    }
-}
-
-impl Default for SlotSizes {
-    fn default() -> SlotSizes {
-        SlotSizes { by_slot: vec![Rows::default(); SLOT_COUNT as usize] }
-    }
+fn is_sampled(hash: u64, bytes: u64, unit_bytes: u64) -> bool {
+    (u128::from(hash) * u128::from(unit_bytes)) >> u64::BITS < u128::from(bytes)
 }
 
 impl SlotSizes {
     /// Call this for all blocks, in order.
     pub fn note(&mut self, block: &Block) {
         for range in &block.discarded {
-            let Slots { start, end } = even_range(*range, block.ranges_total);
-            self.by_slot[start.into()..end.into()].fill(Rows::default());
+            let slots = even_range(*range, block.ranges_total);
+            self.sample.retain(|(slot, _), _| !slots.contains(Slot(*slot)));
         }
         for change in &block.changes {
-            let rows = &mut self.by_slot[usize::from(change.key.slot().0)];
-            match change.kind {
-                ChangeKind::Create => {
-                    rows.created += 1;
-                    rows.created_bytes += (change.key.as_bytes().len() + change.value.len()) as u64;
-                }
-                ChangeKind::Delete | ChangeKind::Expire | ChangeKind::Evict => rows.removed += 1,
-                ChangeKind::Update | ChangeKind::Deadline => {}
+            let key = &change.key;
+            let hash = xxh3_64_with_seed(key.as_bytes(), key.space().number().into());
+            let bytes = (key.as_bytes().len() + change.value.len()) as u64;
+            if !change.kind.removes() && is_sampled(hash, bytes, self.unit_bytes) {
+                self.sample.insert((key.slot().0, hash), bytes);
+            } else {
+                self.sample.remove(&(key.slot().0, hash));
             }
         }
+        while self.sample.len() > SAMPLE_ROWS_MAX {
+            self.unit_bytes = (2 * self.unit_bytes).max(1);
+            self.sample.retain(|(_, hash), bytes| is_sampled(*hash, *bytes, self.unit_bytes));
+        }
+    }
+
+    fn bytes_of(&self, slot: u16) -> u64 {
+        let rows = self.sample.range((slot, 0)..=(slot, u64::MAX));
+        rows.map(|(_, bytes)| self.unit_bytes.max(*bytes)).sum()
     }
 
     /// The first slot of the upper part, if a shard with these slots would exceed `bytes_max`. The
     /// parts are as equal as the slots allow, and both have data.
     pub fn choose_split(&self, slots: Slots, bytes_max: u64) -> Option<u16> {
-        let bytes_of = |slot: u16| self.by_slot.get(usize::from(slot)).map_or(0, Rows::bytes);
-        let total: u64 = (slots.start..slots.end).map(bytes_of).sum();
+        let total: u64 = (slots.start..slots.end).map(|slot| self.bytes_of(slot)).sum();
         if total <= bytes_max {
             return None;
         }
@@ -68,7 +68,7 @@ impl SlotSizes {
                 let from_middle = slot.abs_diff(slots.start.midpoint(slots.end));
                 borders.push((lower.abs_diff(total - lower), from_middle, slot));
             }
-            lower += bytes_of(slot);
+            lower += self.bytes_of(slot);
         }
         borders.into_iter().min().map(|(_, _, slot)| slot)
     }
@@ -78,7 +78,7 @@ impl SlotSizes {
 mod tests {
     use super::*;
     use crate::{BackupFormat, Sequel};
-    use flotilla_protocol::watch::KeyChange;
+    use flotilla_protocol::watch::{ChangeKind, KeyChange};
     use flotilla_types::{Key, Tag, Version};
 
     fn block(kind: ChangeKind, prefix: &str, count: usize) -> Block {
@@ -118,6 +118,17 @@ mod tests {
         assert_eq!(split_after(&[created(), block(ChangeKind::Delete, "k", 200)], 900_000), None);
         let listed_again = Block { discarded: vec![0], ..created() };
         assert_eq!(split_after(&[created(), listed_again], 1_100_000), None);
+    }
+
+    #[test]
+    fn sample_of_many_rows_gives_their_size() {
+        let mut sizes = SlotSizes::default();
+        for prefix in 0..100 {
+            sizes.note(&block(ChangeKind::Create, &format!("{prefix}:"), 1_000));
+        }
+        assert!(sizes.sample.len() <= SAMPLE_ROWS_MAX);
+        assert!(matches!(sizes.choose_split(Slots::ALL, 98_000_000), Some(7_900..8_500)));
+        assert_eq!(sizes.choose_split(Slots::ALL, 103_000_000), None);
     }
 
     #[test]

@@ -5,7 +5,7 @@ use crate::BlockReader;
 use crate::{BackupFormat, Block, End, Phase, Progress, Sequel};
 use flotilla_protocol::counts::KeyCount;
 use flotilla_protocol::watch::{ChangeKind, KeyChange};
-use flotilla_types::{Pages, Slot, Tag, Version};
+use flotilla_types::{Key, Pages, Slot, Slots, Tag, Version};
 use futures_util::FutureExt;
 use std::time::Duration;
 
@@ -143,6 +143,29 @@ impl Rig {
 
     fn expire(&self, time: u64) -> Result<u64, ArchiveError> {
         run(self.archive.delete_expired(&self.last.unwrap(), Timestamp(time)..=Timestamp(100)))
+    }
+}
+
+#[test]
+fn rows_that_come_and_go_within_a_file_do_not_change_the_size() {
+    let row = |kind: ChangeKind, name: &str, tag: u64| KeyChange {
+        kind,
+        key: Key::new(format!("{{{tag}}}{name}")).unwrap(),
+        version: Version(1),
+        tag: Tag::STRING,
+        deadline: None,
+        value: vec![0; if kind.removes() { 0 } else { 1_000 }].into(),
+    };
+    let rows = |kind, name| (0..100).map(move |tag| row(kind, name, tag));
+    let (create, update, delete) = (ChangeKind::Create, ChangeKind::Update, ChangeKind::Delete);
+    let mut rig = Rig::new(1);
+    rig.store(10, rows(create, "kept").collect());
+    rig.store(20, rows(create, "brief").chain(rows(delete, "brief")).collect());
+    rig.store(30, rows(create, "edited").chain(rows(update, "edited")).collect());
+    for (time, bytes) in [(10, 100_000), (20, 100_000), (30, 200_000)] {
+        let sizes = rig.load(None, time).0.sizes.unwrap();
+        assert!(sizes.choose_split(Slots::ALL, bytes).is_some(), "too small at {time}");
+        assert_eq!(sizes.choose_split(Slots::ALL, bytes + 5_000), None, "too large at {time}");
     }
 }
 
