@@ -52,14 +52,24 @@ pub(super) async fn split_if_empty(nodes: &Failover, sizes: &SlotSizes, limit: B
 
 /// Each round follows from the status alone, so a second attempt continues the first.
 async fn split(nodes: &Failover, sizes: &SlotSizes, limit: ByteSize) -> anyhow::Result<()> {
+    let mut shards_fewest = usize::MAX;
     let mut shards_reached = 0;
     let mut progressed_at = Instant::now();
-    let mut obstacle = anyhow!("a split does not end");
+    let mut obstacle = anyhow!("a split or a merge does not end");
     let mut has_begun = false;
     while progressed_at.elapsed() < STALL_TIME_MAX {
-        let response = nodes.send_once(&Request::new(Method::GET, STATUS_PATH)).await?;
+        let response = match nodes.send_once(&Request::new(Method::GET, STATUS_PATH)).await {
+            Ok(response) => response,
+            Err(error) => {
+                obstacle = obstacle_of(error)?;
+                tokio::time::sleep(POLL_INTERVAL).await;
+                continue;
+            }
+        };
         let status = ClusterStatus::from_json(&response.body)?;
-        if status.shards.len() > shards_reached {
+        // Earlier merges may first lower the number.
+        if !(shards_fewest..=shards_reached).contains(&status.shards.len()) {
+            shards_fewest = shards_fewest.min(status.shards.len());
             shards_reached = status.shards.len();
             progressed_at = Instant::now();
         }
@@ -69,24 +79,29 @@ async fn split(nodes: &Failover, sizes: &SlotSizes, limit: ByteSize) -> anyhow::
             .filter_map(|shard| split_request(shard, sizes, limit))
             .take(PARALLEL_SPLITS_MAX.min(SHARDS_MAX.saturating_sub(status.shards.len())))
             .collect();
-        if requests.is_empty() && (status.migrations.is_empty() || !has_begun) {
+        let are_merges_due = (1..status.shards_total).contains(&status.shards_planned);
+        if requests.is_empty() && status.migrations.is_empty() && !are_merges_due {
             return Ok(());
         }
-        if !std::mem::replace(&mut has_begun, true) {
+        if !requests.is_empty() && !std::mem::replace(&mut has_begun, true) {
             warn(format!("splitting the empty shards first, so that each gets at most {limit}"));
         }
         for request in requests {
-            match nodes.send_once(&request).await {
-                Ok(_) => {}
-                Err(ClientError::Refused(response)) if matches!(response.status, 401 | 403) => {
-                    bail!(ClientError::Refused(response));
-                }
-                Err(error) => obstacle = error.into(),
+            if let Err(error) = nodes.send_once(&request).await {
+                obstacle = obstacle_of(error)?;
             }
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     Err(obstacle)
+}
+
+/// Fails if another attempt cannot help.
+fn obstacle_of(error: ClientError) -> anyhow::Result<anyhow::Error> {
+    if matches!(&error, ClientError::Refused(response) if matches!(response.status, 401 | 403)) {
+        bail!(error);
+    }
+    Ok(error.into())
 }
 
 /// It names the slot, so it is safe to repeat.

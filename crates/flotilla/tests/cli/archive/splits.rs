@@ -44,7 +44,24 @@ fn restore_of_a_file_splits_only_an_empty_cluster_that_needs_it() {
     // No minimum remains.
     let status = site.json("cluster status");
     let [low, high] = [0, 1].map(|at| status["shards"][at]["id"].as_u64().unwrap());
-    site.succeed(&format!("cluster merge {low} {high}"));
+    // The next report of each shard shows that its restore has ended.
+    let merge = format!("cluster merge {low} {high}");
+    let is_late = || site.run(&format!("{merge} --dry-run")).2.contains("waits for a restore");
+    crate::wait_for("the reports", || (!is_late()).then_some(()));
+    site.succeed(&merge);
+}
+
+#[test]
+fn restore_splits_what_running_merges_join() {
+    let primary = primary();
+    let file = primary.path("backup");
+    primary.succeed(&format!("backup {file}"));
+    let site = Site::of(TestCluster::start_with(1, &["--shards", "6"]));
+    site.succeed("cluster set-shards 1 --no-wait");
+    let (code, _, error) = site.run(&format!("restore {file} {LIMIT}"));
+    assert!(code == 0 && !error.contains("without further splits"), "{code} {error}");
+    assert!(error.contains("splitting the empty shards") && shards(&site) >= 3, "{error}");
+    assert_eq!(site.succeed("export"), primary.succeed("export"));
 }
 
 #[test]
