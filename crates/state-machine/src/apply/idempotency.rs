@@ -65,6 +65,21 @@ pub struct IdempotencyUsage {
     pub bytes: usize,
     /// From this time on, an entry deletes the oldest result.
     pub frees_at: Timestamp,
+    pub records: usize,
+    /// In the results of transactions.
+    pub result_bytes: usize,
+}
+
+impl IdempotencyUsage {
+    /// The factor for the next entries of a shard whose slots give it `of_slots`.
+    ///
+    /// Results outlive a split in both shards, so the slots do not say how much room a table needs.
+    /// The other half of the room is for the entries in flight.
+    pub fn limit_factor(self, of_slots: LimitFactor) -> LimitFactor {
+        let is_half_full = 2 * self.records >= of_slots.times(RECORDS_MAX)
+            || 2 * self.result_bytes >= of_slots.times(TABLE_BYTES_MAX);
+        if is_half_full { LimitFactor::of(Slots::ALL) } else { of_slots }
+    }
 }
 
 #[derive(Debug)]
@@ -236,6 +251,8 @@ impl IdempotencyTable {
         IdempotencyUsage {
             bytes: self.records.len() * RECORD_MEMORY_BYTES + self.bytes,
             frees_at: Timestamp(oldest.0.saturating_add(RETENTION_MS)),
+            records: self.records.len(),
+            result_bytes: self.bytes,
         }
     }
 
@@ -422,6 +439,15 @@ mod tests {
             table.insert(RequestId(n.into()), Record { at: Timestamp(n), fingerprint: 7, answer });
         }
         table
+    }
+
+    #[test]
+    fn table_of_a_shard_with_few_slots_gets_room_before_it_is_full() {
+        let factor = |table: &IdempotencyTable| table.usage().limit_factor(LimitFactor::ONE);
+        let mut table = filled(RECORDS_MAX / 2);
+        assert_eq!(factor(&table), LimitFactor::of(Slots::ALL));
+        table.remove(RequestId(0));
+        assert_eq!(factor(&table), LimitFactor::ONE);
     }
 
     #[test]

@@ -121,6 +121,11 @@ impl Replica {
     pub(crate) fn limit_factor(&self, cx: &Context) -> LimitFactor {
         LimitFactor::of(self.slots(cx))
     }
+
+    /// The factor with which the replicas apply the next entry.
+    pub(crate) fn entry_limit_factor(&self, cx: &Context) -> LimitFactor {
+        self.applied().idempotency().limit_factor(self.limit_factor(cx))
+    }
 }
 
 /// Requests for new slots can arrive before the replica has begun its first migration.

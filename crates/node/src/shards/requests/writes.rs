@@ -49,9 +49,8 @@ impl Shards {
         let Some(replica) = self.replicas.get_mut(&group) else { return false };
         self.write_batch.mutations.set_rewrite_limit(rewrite_limit(cx));
         self.write_batch.mutations.set_format_level(cx.control.format_level);
-        let factor = replica.limit_factor(cx);
-        self.write_batch.mutations.set_limit_factor(factor);
-        replica.group.set_limit_factor(factor);
+        self.write_batch.mutations.set_limit_factor(replica.entry_limit_factor(cx));
+        replica.group.set_limit_factor(replica.limit_factor(cx));
         let count = replica.clients.fill(&mut self.write_batch.mutations, bytes_max);
         let time = replica.time(cx);
         let entry = self.write_batch.mutations.finish(time);

@@ -75,8 +75,9 @@ fn idempotency_keys_are_refused_until_a_write_would_free_some() {
     let is_refused = |request_id, frees_at| {
         let mut test = TestShards::leading(1, 1 << 20);
         let bytes = test.cx.config.memory.idempotency_bytes + 1;
-        test.shard()
-            .fake_applied(|result| result.idempotency = IdempotencyUsage { bytes, frees_at });
+        test.shard().fake_applied(|result| {
+            result.idempotency = IdempotencyUsage { bytes, frees_at, ..Default::default() }
+        });
         test.shards.usage.count(&test.shards.replicas, &test.cx);
         let put = Mutation { request_id, ..Mutation::put(Key::new("k").expect("short"), "v") };
         let replica = &test.shards.replicas[&SHARD.group];

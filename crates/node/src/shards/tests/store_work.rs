@@ -6,12 +6,14 @@ use crate::store_worker::StoreWorker;
 use crate::turn::LocalRequest;
 use crate::turn::effect::{ReplyTo, StoreJob, Waiter};
 use crate::turn::event::StoreEvent;
+use flotilla_protocol::keyspace::even_range;
 use flotilla_protocol::request::{FailureReason, Reply, Request};
+use flotilla_protocol::transaction::{Part, ShardWrite};
 use flotilla_state_machine::{GroupApply, MutationBatch, ReplicaState};
 use flotilla_storage::store::{CheckpointAdvice, SimulatedStore};
 use flotilla_types::{
     DeadlineRule, Edit, Entry, EntryKind, GroupId, IdMap, Key, LogIndex, Membership, Mutation,
-    NodeId, Outcome, ReplicaKey, Timestamp,
+    NodeId, Operation, Outcome, ReplicaKey, RequestId, Timestamp, Transaction,
 };
 use std::collections::VecDeque;
 
@@ -162,9 +164,44 @@ fn surplus_rewrites_of_a_large_value_wait_while_other_writes_pass() {
 #[test]
 fn rewrites_of_unknown_values_are_limited_in_number() {
     let mut leader = Leader::new();
-    assert_eq!(leader.send(&splice("unknown", 0), 6 * 256 + 44), 6 * 256, "it has all slots");
+    assert_eq!(leader.send(&splice("unknown", 0), 300), 256);
     leader.apply();
     assert_eq!(leader.send(&splice("unknown", 0), 0), 44);
+    let of_key = |number: u64| Mutation {
+        key: Key::new(number.to_string()).expect("short"),
+        ..splice("any", 0)
+    };
+    let others: u64 = (0..2_000).map(|number| leader.send(&of_key(number), 1)).sum();
+    assert_eq!(44 + others, 6 * 256, "it has all slots");
+}
+
+#[test]
+fn shard_that_has_shrunk_accepts_new_idempotency_keys() {
+    let mut leader = Leader::new();
+    leader.test.cx.control.format_level = 6;
+    leader.test.cx.config.memory.idempotency_bytes = 512 * MIB;
+    let sixth = even_range(0, 6);
+    let mut keys = (0..1_000).map(|number| Key::new(number.to_string()).expect("short"));
+    let key = keys.find(|key| sixth.has_key(key)).expect("a sixth of them");
+    leader.write(&Mutation::put(key.clone(), vec![0; 60_000]));
+    let results_of = |leader: &mut Leader, ids: std::ops::Range<u64>| {
+        for id in ids {
+            let read = Transaction::of(vec![Operation::Get(key.clone())]);
+            let transaction = Transaction { request_id: Some(RequestId(id.into())), ..read };
+            let part = Part { transaction, fingerprint: 7, value_bytes_max: 1 << 16 };
+            let request = Request::WriteShard(SHARD.group, ShardWrite::Run(part).into());
+            leader.test.serve(id, SHARD.group, request, 10);
+        }
+        leader.test.turn();
+        leader.apply();
+        let replies = leader.test.flush().replies;
+        replies.iter().filter(|(_, reply)| matches!(reply, Reply::Transaction(_))).count()
+    };
+    assert_eq!(results_of(&mut leader, 0..600), 600);
+    assert!(leader.test.shard().applied().idempotency().result_bytes > 32 * MIB);
+    leader.test.cx.control.shards_min = 6;
+    assert_eq!(leader.test.shards.replicas[&SHARD.group].slots(&leader.test.cx), sixth);
+    assert_eq!(results_of(&mut leader, 600..610), 10);
 }
 
 #[test]

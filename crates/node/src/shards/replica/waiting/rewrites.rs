@@ -21,9 +21,13 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// A lane admits requests while its estimated work in flight is below this. The limit factor
-/// raises it for the usual lane, which would otherwise limit the small rewrites of one commit.
+/// A lane admits requests while its estimated work in flight is below this.
 const LANE_BYTES_MAX: u64 = 32 << 20;
+/// The same as a number of rewrites in the usual lane. The limit factor raises it for their sum,
+/// but not for one key, whose value may be large and not reported yet.
+const USUAL_REWRITES_MAX: usize = (LANE_BYTES_MAX / COSTLY_BYTES) as usize;
+/// Keys are counted by their hash, in this many buckets. A collision only makes a rewrite wait.
+const BUCKETS: usize = 8;
 /// With more costly keys, a new one replaces another.
 const COSTLY_KEYS_MAX: usize = 1024;
 /// A key counts as costly for this long after its last report.
@@ -31,10 +35,12 @@ const COSTLY_TIME: Duration = Duration::from_secs(30);
 const OVERLOADED: &str =
     "too many commands wait to rewrite values of this shard: try again shortly";
 
-/// The estimated work of requests in bytes, for each lane.
+/// The estimated work of requests, for each lane.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Cost {
-    usual: u64,
+    /// The number of rewrites in each bucket.
+    usual: [u32; BUCKETS],
+    /// In bytes.
     costly: u64,
 }
 
@@ -55,6 +61,7 @@ struct Lane {
 struct Delayed {
     waiter: Waiter,
     request: WriteRequest,
+    cost: Cost,
     /// Set at the first tick.
     refuse_at: Option<Instant>,
 }
@@ -67,24 +74,34 @@ struct CostlyKey {
 
 impl Cost {
     pub(crate) fn include(&mut self, other: Cost) {
-        self.usual += other.usual;
+        for (own, other) in self.usual.iter_mut().zip(other.usual) {
+            *own += other;
+        }
         self.costly += other.costly;
     }
 
     pub(crate) fn exclude(&mut self, other: Cost) {
-        self.usual -= other.usual;
+        for (own, other) in self.usual.iter_mut().zip(other.usual) {
+            *own -= other;
+        }
         self.costly -= other.costly;
     }
 
     /// Whether a request may begin while this much work is in flight.
     pub(super) fn has_room_for(self, request: Cost, factor: LimitFactor) -> bool {
-        let fits_usual = request.usual == 0 || self.has_usual_room(factor);
+        let fits_usual = request.usual == [0; BUCKETS]
+            || (self.has_usual_room(factor) && self.has_room_for_keys_of(request));
         let fits_costly = request.costly == 0 || self.has_costly_room();
         fits_usual && fits_costly
     }
 
     fn has_usual_room(self, factor: LimitFactor) -> bool {
-        self.usual < factor.times(LANE_BYTES_MAX as usize) as u64
+        (self.usual.iter().sum::<u32>() as usize) < factor.times(USUAL_REWRITES_MAX)
+    }
+
+    fn has_room_for_keys_of(self, request: Cost) -> bool {
+        let mut buckets = self.usual.into_iter().zip(request.usual);
+        buckets.all(|(begun, new)| new == 0 || (begun as usize) < USUAL_REWRITES_MAX)
     }
 
     fn has_costly_room(self) -> bool {
@@ -93,10 +110,13 @@ impl Cost {
 }
 
 impl Lane {
-    fn take_next(&mut self, cx: &Context) -> Option<Delayed> {
+    fn take_next(&mut self, in_flight: Cost, cx: &Context) -> Option<Delayed> {
         // A backup needs a moment without writes and locks, and a prepare has locks elsewhere.
         let may_run = |delayed: &Delayed| !cx.is_paused() || delayed.request.prepare().is_some();
-        let at = self.waiting.iter().position(may_run)?;
+        let at = self
+            .waiting
+            .iter()
+            .position(|delayed| in_flight.has_room_for_keys_of(delayed.cost) && may_run(delayed))?;
         self.waiting.remove(at)
     }
 }
@@ -110,6 +130,7 @@ impl Rewrites {
     /// The whole cost of a request belongs to one lane.
     pub(crate) fn cost_of(&self, request: &Request) -> Cost {
         let mut bytes = 0;
+        let mut usual = [0; BUCKETS];
         let mut is_costly = false;
         let mut add = |mutation: &Mutation| {
             if is_rewrite(mutation) {
@@ -117,6 +138,7 @@ impl Rewrites {
                 let known = stored.max(mutation.data_bytes() as u64);
                 is_costly |= known >= COSTLY_BYTES;
                 bytes += known.max(COSTLY_BYTES);
+                usual[xxh3_64(mutation.key.as_bytes()) as usize % BUCKETS] += 1;
             }
         };
         if let Request::Write(mutation) = request {
@@ -126,12 +148,16 @@ impl Rewrites {
                 add(mutation);
             }
         }
-        if is_costly { Cost { usual: 0, costly: bytes } } else { Cost { usual: bytes, costly: 0 } }
+        if is_costly {
+            Cost { usual: [0; BUCKETS], costly: bytes }
+        } else {
+            Cost { usual, costly: 0 }
+        }
     }
 
     pub(crate) fn delay(&mut self, waiter: Waiter, request: WriteRequest, cost: Cost) {
         let lane = if cost.costly > 0 { &mut self.costly } else { &mut self.usual };
-        lane.waiting.push_back(Delayed { waiter, request, refuse_at: None });
+        lane.waiting.push_back(Delayed { waiter, request, cost, refuse_at: None });
     }
 
     pub(crate) fn requests(&self) -> impl Iterator<Item = (&Waiter, &Request)> {
@@ -145,7 +171,7 @@ impl Rewrites {
         }
     }
 
-    /// The oldest request of a lane that has room.
+    /// The oldest request for which its lane has room.
     fn take_next(
         &mut self,
         in_flight: Cost,
@@ -157,7 +183,8 @@ impl Rewrites {
             (&mut self.usual, in_flight.has_usual_room(factor)),
         ];
         let mut open = lanes.into_iter().filter(|(_, has_room)| *has_room);
-        let Delayed { waiter, request, .. } = open.find_map(|(lane, _)| lane.take_next(cx))?;
+        let Delayed { waiter, request, .. } =
+            open.find_map(|(lane, _)| lane.take_next(in_flight, cx))?;
         Some((waiter, request))
     }
 
