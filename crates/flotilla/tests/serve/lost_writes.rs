@@ -147,6 +147,19 @@ impl Nodes {
         copy
     }
 
+    /// A node announces the end of its log within two heartbeats. An idle one sends fewer than 20
+    /// messages in that time.
+    fn wait_for_news_of_victim(&self) {
+        let count = || {
+            let metrics = block_on(client(&self.specs[LAGGING]).get("/metrics")).ok()?;
+            let name = "flotilla_link_messages_received_total{peer=\"n2\"} ";
+            let metrics = String::from_utf8_lossy(&metrics);
+            metrics.lines().find_map(|line| line.strip_prefix(name)?.parse::<u64>().ok())
+        };
+        let goal = wait_for("a count of messages", count) + 20;
+        wait_for("heartbeats of the victim", || count().filter(|count| *count >= goal));
+    }
+
     /// `damage` gets the page of the victim's log with the last value, and its offset there.
     fn damage_last_value(&self, damage: impl Fn(&mut [u8], usize)) {
         let files = fs::read_dir(self.specs[VICTIM].data_dir.join("log")).expect("a log");
@@ -263,6 +276,8 @@ fn write_survives_restored_files() {
 fn write_survives_a_restored_disk() {
     let mut nodes = Nodes::start();
     let copy = nodes.copy_victim();
+    nodes.put("filler", "after the copy");
+    nodes.wait_for_news_of_victim();
     // The lagging node keeps its memory. Its leader stops sending before it reaches the key.
     nodes.processes[LAGGING].signal(libc::SIGSTOP);
     for _ in 0..10 {
