@@ -16,6 +16,7 @@ pub(super) const PIPELINE_DEPTH: usize = 16;
 
 pub(super) const SCRIPTS: &[(&str, &str)] = &[
     ("$increment", "return redis.call('INCR', KEYS[1])"),
+    ("$sum", "local n = 0 for i = 1, 50000 do n = n + i end return redis.call('SET', KEYS[1], n)"),
     ("$acquire", "return redis.call('SET', KEYS[1], ARGV[1], 'NX', 'PX', 30000) and 1 or 0"),
     (
         "$release",
@@ -140,6 +141,11 @@ pub(super) const LOADS: &[Load] = &[
         name: "counter",
         work: Commands(Data::Scripts, &["EVALSHA $increment 1 counter"]),
         targets: USUAL,
+    },
+    Load {
+        name: "costly-script",
+        work: Commands(Data::Scripts, &["EVALSHA $sum 1 sum:########"]),
+        targets: &[],
     },
     Load {
         name: "lock",
