@@ -162,17 +162,18 @@ impl Waiter {
         trusted_until: Option<Instant>,
         cx: &Context,
     ) -> Option<ClientState> {
+        let is_pop = trusted_until.is_some();
         planted_bug!(
             cx,
             AbandonedPopSent,
-            if trusted_until.is_some() {
+            if is_pop {
                 return None;
             }
         );
         planted_bug!(
             cx,
             AbandonedWriteSent,
-            if trusted_until.is_none() {
+            if !is_pop {
                 return None;
             }
         );
@@ -181,9 +182,7 @@ impl Waiter {
         let has_left = match state {
             ClientState::Open => return None,
             ClientState::Closed | ClientState::Stalled => was_paused(),
-            ClientState::GaveUp => {
-                trusted_until.is_some() || was_paused() || may_be_overtaken(client, cx)
-            }
+            ClientState::GaveUp => is_pop || was_paused() || may_be_overtaken(client, cx),
             ClientState::Left => true,
         };
         if has_left {

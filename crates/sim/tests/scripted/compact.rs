@@ -328,7 +328,7 @@ fn unfit_leader_hands_over_straight_to_its_successor() {
         let mut seen = BTreeSet::new();
         for _ in 0..5_000 {
             run_for(&mut world, Duration::from_millis(5));
-            seen.extend(shards.iter().filter_map(|shard| leader(&mut world, shard.id.group())));
+            seen.extend(shards.iter().filter_map(|shard| leader(&world, shard.id.group())));
         }
         let successor = only_node(&mut world, (0..3).filter(|host| *host != old));
         assert_ne!(successor, old);
