@@ -49,6 +49,11 @@ impl Site {
             context.options.set_threads(spec);
             disks.push(disk);
         }
+        if let Some(shards) = context.options.shards {
+            let has_own = node_flags.iter().any(|flag| flag.starts_with("--shards"));
+            ensure!(!has_own, "--shards: this run chooses its shards");
+            specs[0].flags.push(format!("--shards={shards}").into());
+        }
         let cluster = Cluster::new(&context.binary, specs);
         Ok(Site { cluster, quotas: Vec::new(), disks, router, networks, context: context.clone() })
     }
