@@ -104,6 +104,17 @@ fn three_nodes_of_level_4_open_whole() {
 
 #[test]
 #[ignore = "long"]
+fn compact_cluster_of_level_6_opens_whole() {
+    let mut cluster = TestCluster::unpack("level-6", "three-compact");
+    cluster.start_all(current_binary());
+    let status = cluster.json("/v1/cluster");
+    assert!(status["compact"] == true && status["shards_min"] == 1, "{status}");
+    cluster.kill_all();
+    assert_opens_whole(&mut cluster);
+}
+
+#[test]
+#[ignore = "long"]
 fn three_nodes_of_level_5_open_whole() {
     let mut cluster = TestCluster::unpack("level-5", "three-killed");
     cluster.start_all(current_binary());

@@ -45,6 +45,22 @@ fn record_level_5() {
     });
 }
 
+#[test]
+#[ignore = "writes to the source tree"]
+fn record_level_6() {
+    record("level-6", "three-compact", || {
+        let mut cluster = write_cluster(THIS_RELEASE, "three-killed", 0);
+        cluster.start_all(current_binary());
+        cluster.command_of(current_binary(), "cluster set-shards 1");
+        // The entries of the only shard have a limit factor.
+        let mut content = Content::load(&cluster);
+        content.write(&cluster, "c");
+        content.save(&cluster);
+        cluster.kill_all();
+        cluster
+    });
+}
+
 fn record_release(release: &str) {
     for name in CLUSTERS {
         let ballast_mib = if name == "one-stopped" { 70 } else { 0 };
