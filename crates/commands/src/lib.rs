@@ -8,6 +8,7 @@
 //! | Module | Content |
 //! |---|---|
 //! | `table`, `invocation`, `arguments`, `parsed`, `plan` | finds and parses commands |
+//! | `plain` | the gets and sets that need no parser |
 //! | `families` | the commands |
 //! | `collections`, `tree` | how collections are stored: their items; heads and pages |
 //! | `blocking` | the keys and the timeout of a blocking command |
@@ -36,6 +37,7 @@ mod local_store;
 mod memory_store;
 mod parsed;
 mod pass;
+mod plain;
 mod plan;
 mod request;
 mod table;
@@ -70,6 +72,7 @@ pub use parsed::{
 pub use pass::{
     Attempt, Commit, Commits, Delay, Environment, Pass, Wanted, WantedHead, WantedPage, Written,
 };
+pub use plain::{Plain, PlainPut};
 pub use plan::{Plan, Shape, reply_not_kept};
 pub use request::{Answer, CallReply, CallRequest, Caller, Note, reply_bytes, unshare};
 pub use table::{Command, Flags, LookupError};

@@ -1,9 +1,9 @@
-//! The limits and the encoding of a batch of gets (decision 72). Decoded keys and values are slices
-//! of their message.
+//! The limits and the encoding of a batch of gets (decision 72). Decoded keys are slices of their
+//! message, and the results stay in one buffer from the leader to the clients.
 
-use bytes::BytesMut;
-use flotilla_types::wire::{DecodeError, Reader, Write};
-use flotilla_types::{Key, OperationResult, Timestamp};
+use bytes::{Bytes, BytesMut};
+use flotilla_types::wire::{DecodeError, Reader, Write, split_tagged_version};
+use flotilla_types::{Key, OperationResult, Tag, Timestamp, Version};
 use std::sync::Arc;
 
 pub const KEYS_MAX: usize = 128;
@@ -14,6 +14,33 @@ const UNREAD: u8 = 0;
 const VALUE: u8 = 1;
 const EXPIRING_VALUE: u8 = 2;
 const ABSENT: u8 = 3;
+
+/// The result of each key of a batch.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct GetResults {
+    bytes: Bytes,
+    starts: Vec<u32>,
+}
+
+#[derive(Debug)]
+pub struct GetResultsBuilder {
+    bytes: Vec<u8>,
+    starts: Vec<u32>,
+    count: usize,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum GetResult<'a> {
+    /// The key needs its own get.
+    Unread,
+    Absent,
+    Value {
+        version: Version,
+        tag: Tag,
+        value: &'a [u8],
+        expires_at: Option<Timestamp>,
+    },
+}
 
 fn read_count(reader: &mut Reader) -> Result<usize, DecodeError> {
     match reader.count(1, "batch of gets")? {
@@ -31,67 +58,132 @@ pub(crate) fn read_keys(reader: &mut Reader) -> Result<Arc<[Key]>, DecodeError> 
     Ok(keys.into())
 }
 
-pub(crate) fn write_results(results: &[Option<OperationResult>], out: &mut BytesMut) {
-    out.reserve(results.iter().flatten().map(OperationResult::bytes).sum());
-    out.write_u32(results.len() as u32);
-    for result in results {
+/// Takes the first result. `None` if it is invalid.
+#[inline]
+fn take_result<'a>(bytes: &mut &'a [u8]) -> Option<GetResult<'a>> {
+    fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
+        bytes.split_off(..N)?.try_into().ok()
+    }
+    Some(match *bytes.split_off_first()? {
+        UNREAD => GetResult::Unread,
+        ABSENT => GetResult::Absent,
+        kind @ (VALUE | EXPIRING_VALUE) => {
+            let (version, tag) = split_tagged_version(u64::from_le_bytes(take(bytes)?)).ok()?;
+            let length = u32::from_le_bytes(take(bytes)?);
+            let value = bytes.split_off(..length as usize)?;
+            let expires_at = if kind == EXPIRING_VALUE {
+                Some(Timestamp(u64::from_le_bytes(take(bytes)?)))
+            } else {
+                None
+            };
+            GetResult::Value { version, tag, value, expires_at }
+        }
+        _ => return None,
+    })
+}
+
+impl GetResultsBuilder {
+    /// For so many keys.
+    pub fn new(count: usize) -> GetResultsBuilder {
+        GetResultsBuilder { bytes: Vec::new(), starts: Vec::with_capacity(count), count }
+    }
+
+    #[inline]
+    pub fn push(&mut self, result: GetResult) {
+        self.starts.push(self.bytes.len() as u32);
+        let out = &mut self.bytes;
         match result {
-            None => out.write_u8(UNREAD),
-            Some(OperationResult::Absent) => out.write_u8(ABSENT),
-            Some(OperationResult::Value { version, tag, value, expires_at }) => {
+            GetResult::Unread => out.write_u8(UNREAD),
+            GetResult::Absent => out.write_u8(ABSENT),
+            GetResult::Value { version, tag, value, expires_at } => {
+                let bytes = OperationResult::Absent.bytes() + value.len();
+                if out.capacity() - out.len() < bytes {
+                    // The remaining values are probably like this one.
+                    let remaining = 1 + self.count.saturating_sub(self.starts.len());
+                    out.reserve((remaining * bytes).min(VALUE_BYTES_MAX).max(bytes));
+                }
                 out.write_u8(if expires_at.is_some() { EXPIRING_VALUE } else { VALUE });
-                out.write_tagged_version(*version, *tag);
+                out.write_tagged_version(version, tag);
                 out.write_bytes(value);
                 if let Some(deadline) = expires_at {
                     out.write_u64(deadline.0);
                 }
             }
-            Some(other) => unreachable!("{other:?} is not the result of a get"),
         }
+    }
+
+    pub fn finish(self) -> GetResults {
+        assert_eq!(self.starts.len(), self.count, "each key has a result");
+        GetResults { bytes: self.bytes.into(), starts: self.starts }
     }
 }
 
-pub(crate) fn read_results(
-    reader: &mut Reader,
-) -> Result<Vec<Option<OperationResult>>, DecodeError> {
-    let count = read_count(reader)?;
-    let mut results = Vec::with_capacity(count);
-    for _ in 0..count {
-        results.push(match reader.u8("result of a get")? {
-            UNREAD => None,
-            ABSENT => Some(OperationResult::Absent),
-            kind @ (VALUE | EXPIRING_VALUE) => {
-                let (version, tag) = reader.tagged_version()?;
-                let value = reader.bytes("value")?;
-                let expires_at = if kind == EXPIRING_VALUE {
-                    Some(Timestamp(reader.u64("deadline")?))
-                } else {
-                    None
-                };
+impl GetResults {
+    /// A key beyond the last result is unread.
+    #[inline]
+    pub fn get(&self, index: usize) -> GetResult<'_> {
+        let Some(start) = self.starts.get(index) else { return GetResult::Unread };
+        take_result(&mut &self.bytes[*start as usize..]).expect("results were checked")
+    }
+
+    /// The same in the general form, which shares their memory. `None` if the key is unread.
+    pub fn operation_result(&self, index: usize) -> Option<OperationResult> {
+        match self.get(index) {
+            GetResult::Unread => None,
+            GetResult::Absent => Some(OperationResult::Absent),
+            GetResult::Value { version, tag, value, expires_at } => {
+                let value = self.bytes.slice_ref(value);
                 Some(OperationResult::Value { version, tag, value, expires_at })
             }
-            other => return Err(DecodeError::Invalid("result of a get", other.into())),
-        });
+        }
     }
-    Ok(results)
+
+    pub fn bytes(&self) -> usize {
+        self.bytes.len()
+    }
+
+    pub(crate) fn encode(&self, out: &mut BytesMut) {
+        out.write_u32(self.starts.len() as u32);
+        out.write_raw(&self.bytes);
+    }
+
+    /// They share the memory of the reader.
+    pub(crate) fn decode(reader: &mut Reader) -> Result<GetResults, DecodeError> {
+        let count = read_count(reader)?;
+        let mut starts = Vec::with_capacity(count);
+        let mut rest = reader.peek();
+        for index in 0..count {
+            starts.push((reader.remaining() - rest.len()) as u32);
+            take_result(&mut rest).ok_or(DecodeError::Invalid("result of get", index as u64))?;
+        }
+        let length = reader.remaining() - rest.len();
+        Ok(GetResults { bytes: reader.take(length, "results")?, starts })
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::request::{Reply, Request};
-    use flotilla_types::{GroupId, Tag, Version};
+    use flotilla_types::GroupId;
 
     #[test]
     fn batch_and_its_reply_keep_their_bytes() {
         let request = Request::GetBatch(GroupId(2), [Key::new("k").unwrap()].into());
-        let value = OperationResult::Value {
+        let value = GetResult::Value {
             version: Version(5),
             tag: Tag::STRING,
-            value: "v".into(),
+            value: b"v",
             expires_at: Some(Timestamp(6)),
         };
-        let reply = Reply::Batch(vec![None, Some(OperationResult::Absent), Some(value)]);
+        let all = [GetResult::Unread, GetResult::Absent, value];
+        let mut builder = GetResultsBuilder::new(3);
+        for result in all {
+            builder.push(result);
+        }
+        let results = builder.finish();
+        assert_eq!([0, 1, 2].map(|index| results.get(index)), all);
+        let reply = Reply::Batch(results);
         let mut out = BytesMut::new();
         request.encode(&mut out);
         assert_eq!(&out[..], b"\x10\x02\0\0\0\x01\0\0\0\x01\0\0\0k");
@@ -99,6 +191,10 @@ mod tests {
         reply.encode(&mut out);
         let bytes = b"\x16\x03\0\0\0\0\x03\x02\x05\0\0\0\0\0\0\0\x01\0\0\0v\x06\0\0\0\0\0\0\0";
         assert_eq!(&out[..], bytes);
-        assert_eq!(Reply::decode(&mut Reader::new(out.freeze())), Ok(reply));
+        let out = out.freeze();
+        for length in 0..out.len() {
+            assert!(Reply::decode(&mut Reader::new(out.slice(..length))).is_err());
+        }
+        assert_eq!(Reply::decode(&mut Reader::new(out)), Ok(reply));
     }
 }

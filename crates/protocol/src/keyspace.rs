@@ -29,7 +29,7 @@ impl SlotMap {
     }
 
     /// In the order of the slots.
-    pub fn iter(&self) -> impl Iterator<Item = (ShardId, Slots)> + Clone {
+    pub fn iter(&self) -> impl ExactSizeIterator<Item = (ShardId, Slots)> + Clone {
         self.0.iter().copied()
     }
 

@@ -3,6 +3,7 @@
 //! | Modules | Content |
 //! |---|---|
 //! | [`request`], [`scan`], [`watch`], [`transaction`], [`restore`] | requests and replies |
+//! | [`get_batch`], [`put_batch`] | the gets and the puts that connections share |
 //! | [`call`] | calls for executors, and questions for all nodes |
 //! | [`age`], [`home`] | the order of reservations; where the calls on busy keys meet |
 //! | [`terms`] | what a sender asks for, apart from the operation |
@@ -33,6 +34,7 @@ pub mod migration;
 pub mod ownership;
 pub mod probes;
 mod profile;
+pub mod put_batch;
 pub mod recipient;
 pub mod report;
 pub mod request;

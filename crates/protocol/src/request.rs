@@ -6,8 +6,9 @@ pub use super::profile::{Formats, JoinRequest, LinkSecurity, NodeProfile};
 
 use super::admin::{AdminReply, AdminRequest};
 use super::call::{Answers, Question, RoutedCall};
-use super::get_batch;
+use super::get_batch::{self, GetResults};
 use super::migration::{MigrationStep, PageEnd};
+use super::put_batch::PutBatch;
 use super::restore::RestoreStep;
 use super::scan::{ScanPage, ScanRequest};
 use super::transaction::{Prepare, ShardRead, ShardReply, ShardWrite};
@@ -53,6 +54,8 @@ pub enum Request {
     Ask(Question),
     /// Linearizable reads of at least one key, each at its own moment. Needs `Feature::GetBatches`.
     GetBatch(GroupId, Arc<[Key]>),
+    /// Its reply is a [`Reply::Transaction`] without results. Needs `Feature::PutBatches`.
+    PutBatch(GroupId, Arc<PutBatch>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -93,9 +96,8 @@ pub enum Reply {
     /// The reply of an executor.
     Called(Bytes),
     Answers(Answers),
-    /// For each key of a [`Request::GetBatch`], its value or its absence. `None`: it needs its
-    /// own get.
-    Batch(Vec<Option<OperationResult>>),
+    /// The reply to a [`Request::GetBatch`].
+    Batch(GetResults),
     Failed(Failure),
 }
 
@@ -111,8 +113,17 @@ impl Request {
         match self {
             Request::Transaction(transaction) => !transaction.is_read_only(),
             Request::Call(call) => call.may_write,
-            _ => matches!(self, Request::Write(_) | Request::WriteShard(..)),
+            _ => {
+                matches!(self, Request::Write(_) | Request::WriteShard(..) | Request::PutBatch(..))
+            }
         }
+    }
+
+    /// Whether unrelated clients may share it. Where another request would wait, or be sent again,
+    /// it is refused. Each client then sends its own requests (decision 108).
+    #[inline]
+    pub fn is_batch(&self) -> bool {
+        matches!(self, Request::GetBatch(..) | Request::PutBatch(..))
     }
 
     /// Whether the outcome is unknown if no reply arrives.
@@ -211,7 +222,11 @@ impl Request {
     /// The number of client requests that it stands for.
     #[inline]
     pub fn count(&self) -> usize {
-        self.get_keys().len().max(1)
+        match self {
+            Request::GetBatch(_, keys) => keys.len(),
+            Request::PutBatch(_, batch) => batch.clients(),
+            _ => 1,
+        }
     }
 
     /// The keys of a linearizable get or a batch of them. Other requests have none.
@@ -224,21 +239,35 @@ impl Request {
         }
     }
 
+    /// Those that are not part of a transaction.
+    #[inline]
+    fn own_mutations(&self) -> &[Mutation] {
+        match self {
+            Request::Write(mutation) => std::slice::from_ref(mutation),
+            Request::PutBatch(_, batch) => batch.mutations(),
+            _ => &[],
+        }
+    }
+
     #[inline]
     pub fn keys(&self) -> impl Iterator<Item = &Key> {
-        let own = self.key().map_or(self.get_keys(), std::slice::from_ref);
-        own.iter().chain(self.transaction().into_iter().flat_map(Transaction::keys))
+        let read = match self {
+            Request::GetStale { key } => std::slice::from_ref(key),
+            _ => self.get_keys(),
+        };
+        let written = self.own_mutations().iter().map(|mutation| &mutation.key);
+        read.iter().chain(written).chain(self.transaction().into_iter().flat_map(Transaction::keys))
     }
 
     pub fn mutations(&self) -> impl Iterator<Item = &Mutation> {
-        let own = if let Request::Write(one) = self { Some(one) } else { None };
-        own.into_iter().chain(self.transaction().into_iter().flat_map(Transaction::mutations))
+        let of_transaction = self.transaction().into_iter().flat_map(Transaction::mutations);
+        self.own_mutations().iter().chain(of_transaction)
     }
 
     pub fn has_mutation(&self, matches: impl Fn(&Mutation) -> bool) -> bool {
-        match self {
-            Request::Write(mutation) => matches(mutation),
-            _ => self.transaction().is_some_and(|transaction| transaction.mutations().any(matches)),
+        match self.transaction() {
+            Some(transaction) => transaction.mutations().any(matches),
+            None => self.own_mutations().iter().any(matches),
         }
     }
 
@@ -283,6 +312,7 @@ impl Request {
                 FIXED_BYTES
             }
             Request::WriteShard(_, step) => step.bytes(),
+            Request::PutBatch(_, batch) => batch.bytes(),
             Request::GetBatch(_, keys) => {
                 keys.iter().map(|key| size_of::<Key>() + key.as_bytes().len()).sum()
             }
@@ -322,6 +352,10 @@ impl Request {
                     out.write_key(key);
                 }
             }
+            Request::PutBatch(group, batch) => {
+                out.write_value(&(18u8, group));
+                batch.encode(out);
+            }
             Request::ClusterStatus => out.write_u8(6),
             Request::Pause(ms) => out.write_value(&(11u8, ms)),
             Request::Admin(admin) => out.write_value(&(7u8, admin)),
@@ -352,6 +386,7 @@ impl Request {
             12 => Request::Call(r.value("call")?),
             13 => Request::Ask(r.value("question")?),
             16 => Request::GetBatch(r.value("group")?, get_batch::read_keys(r)?),
+            18 => Request::PutBatch(r.value("group")?, Arc::new(PutBatch::decode(r)?)),
             other => return Err(DecodeError::Invalid("request kind", u64::from(other))),
         })
     }
@@ -365,7 +400,7 @@ impl Reply {
             Reply::Value { value, .. } => value.len(),
             Reply::Stale { reply, .. } => reply.value_bytes(),
             Reply::Called(body) => body.len(),
-            Reply::Batch(results) => results.iter().flatten().map(OperationResult::bytes).sum(),
+            Reply::Batch(results) => results.bytes(),
             Reply::Transaction(result) => result.results.iter().map(OperationResult::bytes).sum(),
             Reply::Shard(
                 ShardReply::Prepared(vote) | ShardReply::Read { vote: Some(vote), .. },
@@ -415,7 +450,7 @@ impl Reply {
             }
             Reply::Batch(results) => {
                 out.write_u8(22);
-                get_batch::write_results(results, out);
+                results.encode(out);
             }
             Reply::Answers(answers) => out.write_value(&(21u8, answers)),
         }
@@ -456,7 +491,7 @@ impl Reply {
             13 => Reply::Shard(r.value("reply")?),
             20 => Reply::Called(r.bytes("reply of a call")?),
             21 => Reply::Answers(r.value("answers")?),
-            22 => Reply::Batch(get_batch::read_results(r)?),
+            22 => Reply::Batch(GetResults::decode(r)?),
             other => return Err(DecodeError::Invalid("reply kind", u64::from(other))),
         })
     }

@@ -136,6 +136,8 @@ impl RedisShared {
             let commands = server.service.shared();
             let mut tasks = JoinSet::new();
             spawn_in(&mut tasks, Box::pin(commands.blocked().clone().watch_keys(gateway.clone())));
+            let sender = Rc::clone(&server);
+            spawn_in(&mut tasks, Box::pin(async move { sender.service.send_batches().await }));
             // The first thread receives messages and counts deadlines for all.
             if is_first {
                 spawn_in(&mut tasks, Box::pin(commands.subscribers().clone().run(gateway)));

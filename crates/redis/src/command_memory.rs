@@ -45,7 +45,8 @@ pub(crate) struct CommandMemory<'a> {
 }
 
 impl Cost {
-    const SHORT: Cost = Cost { running_bytes: Transaction::OPERATION_BYTES, held_bytes: 0 };
+    pub(crate) const SHORT: Cost =
+        Cost { running_bytes: Transaction::OPERATION_BYTES, held_bytes: 0 };
 
     /// The error is the reply to a command with too many keys.
     #[inline]

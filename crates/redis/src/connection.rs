@@ -9,7 +9,7 @@ use crate::tracking::Tracking;
 use crate::{Service, Session, Tools, Transport, TransportError, User, blocking};
 use bytes::Bytes;
 use flotilla_api::redis::{Frame, Reader, Value};
-use flotilla_commands::{Command, Flags, Parsed};
+use flotilla_commands::{Command, Flags, Parsed, Plain};
 use flotilla_gateway::Lane;
 use flotilla_types::{Permit, SMALL_BYTES_MAX, Timestamp};
 use std::future::poll_fn;
@@ -108,17 +108,23 @@ impl<'a> Connection<'a> {
         while !input.is_empty() && self.may_begin_command(transport) {
             let is_unauthenticated = self.session.user.rights().is_none();
             self.reader.is_stranger = is_unauthenticated;
-            let Some(mut frame) = self.reader.next(&mut input) else { break };
-            if let Frame::Command(words) = &mut frame
-                && !self.try_count(words)
-            {
-                transport.note_parsed(input, 0);
-                frame = Box::pin(self.wait_for_memory(std::mem::take(words), transport)).await?;
-                if !self.may_begin_command(transport) {
-                    break;
+            let was_cut = self.is_within_command();
+            let alone = if self.pack_next(&mut input) {
+                None
+            } else {
+                let Some(mut frame) = self.reader.next(&mut input) else { break };
+                if let Frame::Command(words) = &mut frame
+                    && !self.try_count(words)
+                {
+                    transport.note_parsed(input, 0);
+                    let words = std::mem::take(words);
+                    frame = Box::pin(self.wait_for_memory(words, transport)).await?;
+                    if !self.may_begin_command(transport) {
+                        break;
+                    }
                 }
-            }
-            let alone = self.pipeline.add(self.session.accept(frame), &mut self.session);
+                self.add_frame(frame, input.len(), was_cut)
+            };
             if alone.is_none() && !self.pipeline.is_full() && !self.running.is_long() {
                 continue;
             }
@@ -145,6 +151,40 @@ impl<'a> Connection<'a> {
         }
         transport.note_parsed(input, self.reader.bytes());
         Ok(())
+    }
+
+    /// Takes the next command straight from the input, if the pipeline can pack it.
+    #[inline]
+    fn pack_next(&mut self, input: &mut &[u8]) -> bool {
+        if self.pipeline.is_packing()
+            && let Some(command) = self.reader.peek(input)
+            && let Some(plain) = self.pipeline.packable(command.words(), &mut self.session)
+            && self.running.try_add(Cost::SHORT.running_bytes)
+            && self.session.accept_plain(&plain, command.words())
+        {
+            *input = &input[command.bytes..];
+            self.pipeline.pack(plain, command.words(), input.len(), self.session.database);
+            return true;
+        }
+        false
+    }
+
+    /// Returns a command that must run alone. One that has arrived in pieces may still be packed.
+    fn add_frame(&mut self, frame: Frame, following: usize, was_cut: bool) -> Option<Accepted> {
+        if was_cut
+            && self.pipeline.is_packing()
+            && let Frame::Command(words) = &frame
+            && words.len() <= Plain::WORDS_MAX
+        {
+            let words = Vec::from_iter(words.iter().map(|word| &word[..]));
+            if let Some(plain) = self.pipeline.packable(&words, &mut self.session)
+                && self.session.accept_plain(&plain, &words)
+            {
+                self.pipeline.pack(plain, &words, following, self.session.database);
+                return None;
+            }
+        }
+        self.pipeline.add(self.session.accept(frame), &mut self.session)
     }
 
     /// Ends the connection if it is dismissed, or if a reply is withheld.

@@ -5,11 +5,11 @@ use crate::{Session, Transport, commit, keyspace, pubsub, script_cache, tracking
 use bytes::Bytes;
 use flotilla_api::redis::{Frame, Protocol, Value};
 use flotilla_commands::{
-    Blocking, Command, ConnectionCommand, Flags, Invocation, KeyspaceCommand, Parsed,
+    Blocking, Command, ConnectionCommand, Flags, Invocation, KeyspaceCommand, Parsed, Plain,
     PubSubCommand, TrackingCommand,
 };
 use flotilla_protocol::terms::Relief;
-use flotilla_types::{Feature, planted_bug};
+use flotilla_types::{Feature, KeyAccess, planted_bug};
 use std::pin::pin;
 use std::rc::Rc;
 
@@ -69,6 +69,36 @@ impl Session<'_> {
             ));
         }
         Accepted { parsed: Parsed::Reply(error), invocation: Invocation::default() }
+    }
+
+    /// Whether [`Session::accept`] would only parse and count this command. If not, it must see it.
+    #[inline]
+    pub(crate) fn allows_plain(&mut self, plain: &Plain, key: &[u8]) -> bool {
+        if self.multi.is_open() || self.tracking.is_on() || !self.subscriptions.is_empty() {
+            return false;
+        }
+        let Some(rights) = self.user.rights() else { return false };
+        let access = if plain.put.is_some() { KeyAccess::Write } else { KeyAccess::Read };
+        self.relief = Relief::of_user(rights);
+        rights.databases.contains(self.database) && rights.allows_name(access, key)
+    }
+
+    /// Counts a command that [`Session::allows_plain`]. Returns false if its connection has no place.
+    #[inline]
+    pub(crate) fn accept_plain(&mut self, plain: &Plain, words: &[&[u8]]) -> bool {
+        if self.user.check_login(plain.command.name).is_err() {
+            return false;
+        }
+        let stats = &self.service.stats;
+        stats.commands.increment();
+        if plain.put.is_some() {
+            stats.writes.increment()
+        } else {
+            stats.reads.increment()
+        }
+        self.subscriptions.end_series();
+        self.tools.accept_plain(plain.command, words, self.database);
+        true
     }
 
     fn resolve(&mut self, words: &[Bytes]) -> Result<(&'static Command, Parsed), Value> {

@@ -173,8 +173,14 @@ pub trait Tools {
     /// A command has passed its checks.
     fn accept(&mut self, _command: &'static Command, _words: &[Bytes], _database: Space) {}
 
+    /// The same for a packed command.
+    fn accept_plain(&mut self, _command: &'static Command, _words: &[&[u8]], _database: Space) {}
+
     /// Begins a run of the oldest accepted commands, with the words of the first one.
     fn begin(&mut self, _first: &[Bytes]) {}
+
+    /// The same for packed commands.
+    fn begin_plain(&mut self, _first: &[&[u8]]) {}
 
     /// Ends a run of so many commands, and returns its time.
     fn end(&mut self, _count: usize) -> Duration {

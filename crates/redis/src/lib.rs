@@ -14,6 +14,7 @@
 //! | `session`, `rights` | the state of a connection; what its user may do |
 //! | `dispatch` | checks a command, and passes it to one of the following modules |
 //! | `pipeline` | runs consecutive commands together |
+//! | `batches` | the gets and sets that connections share |
 //! | `multi` | `MULTI`, `EXEC` and `WATCH` |
 //! | `commit` | runs their commands on keys as a plain request, a transaction or a call |
 //! | `blocking`, `blocked` | `BLPOP` and its kind; the queues of all such commands |
@@ -28,6 +29,7 @@
 //! | [`sentinel`] | a second service, where clients ask for a live node |
 //! | [`info_text`] | the notation of `INFO` |
 
+mod batches;
 mod blocked;
 mod blocking;
 mod calls;
@@ -39,7 +41,6 @@ mod dispatch;
 mod error;
 mod event_setting;
 mod functions;
-mod get_batches;
 mod held_memory;
 mod homes;
 mod host;

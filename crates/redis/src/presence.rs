@@ -1,5 +1,6 @@
 //! Shows the node what the socket says about a client, while its commands run (decision 97).
 
+use crate::batches::Waiter;
 use crate::{Node, Transport};
 use flotilla_commands::CallRequest;
 use flotilla_gateway::on_behalf_of;
@@ -19,11 +20,18 @@ const STALL_TIME: Duration = Duration::from_millis(500);
 pub(crate) struct PresenceWatch {
     node: Rc<dyn Node>,
     presence: Arc<Presence>,
+    waiter: Rc<Waiter>,
 }
 
 impl PresenceWatch {
     pub(crate) fn new(node: Rc<dyn Node>) -> PresenceWatch {
-        PresenceWatch { node, presence: Arc::default() }
+        let presence = Arc::<Presence>::default();
+        PresenceWatch { node, waiter: Waiter::new(Arc::clone(&presence)), presence }
+    }
+
+    /// This client, for the batches that it shares with others.
+    pub(crate) fn waiter(&self) -> &Rc<Waiter> {
+        &self.waiter
     }
 
     pub(crate) fn note_input(&self) {
@@ -33,11 +41,6 @@ impl PresenceWatch {
     /// As of the last look at the socket.
     pub(crate) fn is_closed(&self) -> bool {
         self.presence.is_closed()
-    }
-
-    /// Only for commands within [`PresenceWatch::poll_during`], which wakes them.
-    pub(crate) fn closed(&self) -> impl Future<Output = ()> {
-        poll_fn(|_| if self.is_closed() { Poll::Ready(()) } else { Poll::Pending })
     }
 
     /// Whether items that a command takes now would probably reach nobody.

@@ -65,6 +65,18 @@ impl Replies {
         }
     }
 
+    /// Like [`Replies::push`] with a [`Value::Bulk`].
+    #[inline]
+    pub(crate) fn push_string(&mut self, value: &[u8]) {
+        if self.is_cut_short {
+            self.tail.append(&mut self.withheld);
+        }
+        Value::write_bulk(value, &mut self.tail);
+        if self.tail.len() >= PIECE_BYTES {
+            self.end_piece();
+        }
+    }
+
     /// Never withholds the value, because the array around it would be incomplete. Each item of an
     /// array is freed as soon as it is encoded, so a reply never exists twice.
     pub(crate) fn push_item(&mut self, value: Value, protocol: Protocol) {

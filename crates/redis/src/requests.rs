@@ -14,10 +14,14 @@ use flotilla_types::{
     Expected, Key, Operation, OperationResult, Outcome, Transaction, TransactionResult,
 };
 use std::collections::BTreeMap;
+use std::future::poll_fn;
+use std::pin::pin;
 use std::time::Duration;
 
 /// How long a command waits for memory.
 pub(crate) const MEMORY_WAIT_MAX: Duration = Duration::from_secs(5);
+/// With less time, a request would only turn a certain outcome into an unknown one.
+pub(crate) const RETRY_TIME_MIN: Duration = Duration::from_millis(500);
 /// A reply of this size is never refused for the unread replies of others.
 const CROWDED_REPLY_BYTES_MAX: usize = 16 << 10;
 /// While memory for replies is short, one reply may take this part of what is left.
@@ -105,6 +109,11 @@ impl Service {
         space.max(CROWDED_REPLY_BYTES_MAX)
     }
 
+    /// For the replies of the gets of one step.
+    pub(crate) fn space_of_gets(&self) -> usize {
+        self.step_space().min(self.reply_share())
+    }
+
     /// A reply of any size fits while half of the pool is free. So the memory has room for that
     /// half and the largest reply. While slow clients hold a part of it, others share the rest.
     fn crowded_reply_share(&self) -> usize {
@@ -119,7 +128,25 @@ impl Service {
             Some(write) if !write.is_read_only() => write_timeout(&*self.node, write.keys()),
             _ => TIMEOUT_DEFAULT,
         };
+        let timeout = timeout.saturating_sub(self.time_spent.get()).max(RETRY_TIME_MIN);
         Ok(typed.send_by_effect(self.node.clone(), Some(permit), timeout))
+    }
+
+    /// The requests of `work` replace a batch, and get only the rest of its time. So no client
+    /// waits longer for an error because it has shared a batch.
+    pub(crate) async fn after_waiting<T>(
+        &self,
+        waited: Duration,
+        work: impl Future<Output = T>,
+    ) -> T {
+        let mut work = pin!(work);
+        poll_fn(|cx| {
+            let outer = self.time_spent.replace(waited);
+            let result = work.as_mut().poll(cx);
+            self.time_spent.set(outer);
+            result
+        })
+        .await
     }
 
     pub(crate) fn admit(&self, bytes: usize) -> Result<RequestPermit, Failure> {

@@ -1,15 +1,16 @@
 //! The state that connections share: [`Shared`] for all threads, and [`Service`] for one.
 
-use crate::get_batches::GetBatches;
+use crate::batches::Batches;
 use crate::homes::Homes;
 use crate::script_cache::ScriptCache;
 use crate::{Blocked, Node, Stats, Subscribers};
 use flotilla_commands::CallLimits;
 use flotilla_gateway::{Admission, PoolQueue, UnreadReplies};
 use flotilla_types::{Feature, Pool, PoolId, Pools, Rng, Space};
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 pub struct Settings {
     pub value_bytes_max: usize,
@@ -45,7 +46,9 @@ pub struct Service {
     pub(crate) shared: Arc<Shared>,
     pub(crate) stats: Arc<Stats>,
     pub(crate) rng: RefCell<Rng>,
-    pub(crate) get_batches: GetBatches,
+    pub(crate) batches: Rc<Batches>,
+    /// See [`Service::after_waiting`].
+    pub(crate) time_spent: Cell<Duration>,
 }
 
 impl Shared {
@@ -86,8 +89,22 @@ impl Shared {
 }
 
 impl Service {
+    /// The caller must run [`Service::send_batches`].
     pub fn new(node: Rc<dyn Node>, shared: Arc<Shared>, stats: Arc<Stats>, rng: Rng) -> Service {
-        Service { node, shared, stats, rng: RefCell::new(rng), get_batches: GetBatches::default() }
+        Service {
+            node,
+            shared,
+            stats,
+            rng: RefCell::new(rng),
+            batches: Rc::default(),
+            time_spent: Cell::default(),
+        }
+    }
+
+    /// A service of the same thread, with its own counts. The two share their batches.
+    pub fn sibling(&self, stats: Arc<Stats>, rng: Rng) -> Service {
+        let service = Service::new(Rc::clone(&self.node), Arc::clone(&self.shared), stats, rng);
+        Service { batches: Rc::clone(&self.batches), ..service }
     }
 
     pub fn shared(&self) -> &Shared {

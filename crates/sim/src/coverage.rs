@@ -90,6 +90,8 @@ flotilla_types::listed_enum! {
         Message,
         /// All replies of a pipeline were checked.
         Pipeline,
+        /// Several connections shared a batch of puts.
+        PutBatch,
         /// `EXEC` noticed the change of a watched key.
         WatchedKey,
         /// A blocked client disconnected.

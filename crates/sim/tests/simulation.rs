@@ -135,6 +135,7 @@ fn planted_bugs_are_found_and_ordinary_seeds_cover_everything() {
         PlantedFault::RunIgnored,
         PlantedFault::LateWriteAccepted,
         PlantedFault::WorkOutlivesSender,
+        PlantedFault::BatchOutlivesClient,
         PlantedFault::ReservationsOutOfOrder,
         PlantedFault::CommitWaitsWithReservation,
         PlantedFault::DeleteBeforeAnswer,

@@ -4,6 +4,7 @@
 mod check_rows;
 mod evictions;
 mod full_disk;
+mod packed_puts;
 mod scrub;
 mod sessions;
 mod spaces;

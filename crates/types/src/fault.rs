@@ -47,6 +47,10 @@ crate::listed_enum! {
         SnapshotSwitchedBeforeDurable,
         /// A node resends a forwarded write whose reply was lost.
         ForwardedWriteSentAgain,
+        /// The puts of a batch that a shard has refused are acknowledged.
+        RefusedBatchAcknowledged,
+        /// A batch does not end when one of its clients leaves.
+        BatchOutlivesClient,
         /// A snapshot does not contain the table of idempotency keys.
         TableNotInSnapshot,
         /// A node takes the first time that the control leader sent for the present one.

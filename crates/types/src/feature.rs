@@ -102,6 +102,8 @@ pub enum Feature {
     SizedCopies,
     /// The pop of a woken client can have a route.
     RoutedPops,
+    /// The plain sets of several connections share one request and one item of an entry.
+    PutBatches,
     /// The minimum number of shards can change, and a cluster with a minimum of one is compact.
     ShardSetting,
     /// Entries raise the limits of a shard with many slots.
@@ -162,6 +164,7 @@ impl Feature {
             | Feature::CountedPoints => 5,
             Feature::SizedCopies
             | Feature::RoutedPops
+            | Feature::PutBatches
             | Feature::ShardSetting
             | Feature::LimitFactors => 6,
         }

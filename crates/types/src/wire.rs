@@ -98,8 +98,19 @@ impl Reader {
     /// A byte string with a u32 length prefix.
     pub fn bytes(&mut self, what: &'static str) -> Result<Bytes, DecodeError> {
         let length = self.u32(what)? as usize;
+        self.take(length, what)
+    }
+
+    /// So many bytes.
+    #[inline]
+    pub fn take(&mut self, length: usize, what: &'static str) -> Result<Bytes, DecodeError> {
         self.need(length, what)?;
         Ok(self.0.split_to(length))
+    }
+
+    /// The remaining bytes, without taking them.
+    pub fn peek(&self) -> &[u8] {
+        &self.0
     }
 
     pub fn key(&mut self) -> Result<Key, DecodeError> {
@@ -110,8 +121,7 @@ impl Reader {
     }
 
     pub fn tagged_version(&mut self) -> Result<(Version, Tag), DecodeError> {
-        let both = self.u64("version")?;
-        Ok((Version(both % (1 << VERSION_BITS)), Tag::decode((both >> VERSION_BITS) as u8)?))
+        split_tagged_version(self.u64("version")?)
     }
 
     /// A u32 count of items with at least `bytes_each` bytes each. Fails if the input is too short
@@ -189,6 +199,12 @@ pub trait Write: BufMut {
     fn write_value(&mut self, value: &impl BorshSerialize) {
         value.serialize(&mut Appender(self)).expect("a buffer in memory accepts all bytes");
     }
+}
+
+/// The counterpart of [`Write::write_tagged_version`].
+#[inline]
+pub fn split_tagged_version(both: u64) -> Result<(Version, Tag), DecodeError> {
+    Ok((Version(both % (1 << VERSION_BITS)), Tag::decode((both >> VERSION_BITS) as u8)?))
 }
 
 fn key_header(space: u8, length: usize) -> u32 {

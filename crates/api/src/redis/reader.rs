@@ -45,13 +45,40 @@ pub struct Reader {
     has_too_many_arguments: bool,
 }
 
+/// A command within the input.
+pub struct ShortCommand<'a> {
+    words: [&'a [u8]; SHORT_WORDS_MAX],
+    count: usize,
+    /// Of its encoding.
+    pub bytes: usize,
+}
+
+impl<'a> ShortCommand<'a> {
+    #[inline]
+    fn find(input: &'a [u8]) -> Option<ShortCommand<'a>> {
+        let mut rest = input;
+        let count = read_short_length(b'*', &mut rest).filter(|count| *count > 0)?;
+        let mut words = [&input[..0]; SHORT_WORDS_MAX];
+        for word in words.get_mut(..count)? {
+            let length = read_short_length(b'$', &mut rest)?;
+            *word = &rest.split_off(..length + 2)?[..length];
+        }
+        Some(ShortCommand { words, count, bytes: input.len() - rest.len() })
+    }
+
+    #[inline]
+    pub fn words(&self) -> &[&'a [u8]] {
+        &self.words[..self.count]
+    }
+}
+
 impl Reader {
     /// Takes bytes from `input` up to the end of the next command. `None`: it has taken all of
     /// them.
     pub fn next(&mut self, input: &mut &[u8]) -> Option<Frame> {
-        let is_between_commands =
-            !self.is_in_array() && self.partial.is_empty() && self.discarded.is_none();
-        if is_between_commands && let Some(words) = read_short_command(input) {
+        if self.is_between_commands()
+            && let Some(words) = read_short_command(input)
+        {
             return Some(Frame::Command(words));
         }
         while !input.is_empty() {
@@ -81,6 +108,17 @@ impl Reader {
             }
         }
         None
+    }
+
+    /// The words of the next command, if it has few and has arrived completely. A caller that
+    /// handles it must remove it from the input.
+    #[inline]
+    pub fn peek<'a>(&self, input: &'a [u8]) -> Option<ShortCommand<'a>> {
+        if self.is_between_commands() { ShortCommand::find(input) } else { None }
+    }
+
+    fn is_between_commands(&self) -> bool {
+        !self.is_in_array() && self.partial.is_empty() && self.discarded.is_none()
     }
 
     /// Whether an array has begun and not ended.
@@ -190,31 +228,36 @@ impl Reader {
 
 /// Takes a short command that has arrived completely. Otherwise it takes nothing.
 fn read_short_command(input: &mut &[u8]) -> Option<Vec<Bytes>> {
-    let start = &input[..input.len().min(SHORT_BYTES_MAX)];
-    let mut rest = start;
-    let count = read_short_length(b'*', &mut rest).filter(|count| *count > 0)?;
-    let mut spans = [const { 0..0 }; SHORT_WORDS_MAX];
-    for span in spans.get_mut(..count)? {
-        let length = read_short_length(b'$', &mut rest)?;
-        let offset = start.len() - rest.len();
-        *span = offset..offset + length;
-        rest = rest.get(length + 2..)?;
-    }
-    let encoded = input.split_off(..start.len() - rest.len())?;
+    let command = ShortCommand::find(&input[..input.len().min(SHORT_BYTES_MAX)])?;
+    let encoded = input.split_off(..command.bytes)?;
     // With spare capacity, `Bytes` is shared from the start.
     let mut copy = Vec::with_capacity(encoded.len() + 1);
     copy.extend_from_slice(encoded);
     let copy = Bytes::from(copy);
-    Some(spans[..count].iter().map(|span| copy.slice(span.clone())).collect())
+    let in_copy = |word: &&[u8]| {
+        let start = word.as_ptr().addr() - encoded.as_ptr().addr();
+        copy.slice(start..start + word.len())
+    };
+    Some(command.words().iter().map(in_copy).collect())
 }
 
-/// Takes a line with up to three digits.
+/// Takes a line with up to four digits.
 #[inline]
 fn read_short_length(kind: u8, rest: &mut &[u8]) -> Option<usize> {
-    let line = rest.strip_prefix(&[kind])?;
-    let (digits, end) = line.split_at(line.iter().take(4).position(|byte| *byte == b'\r')?);
-    *rest = end.strip_prefix(b"\r\n")?;
-    parse_integer(digits)?.try_into().ok()
+    let digit = |byte: u8| byte.is_ascii_digit().then(|| usize::from(byte - b'0'));
+    let [first, leading, line @ ..] = *rest else { return None };
+    let mut line = line;
+    let mut length = digit(*leading).filter(|_| *first == kind)?;
+    // As in Redis, no other digit may follow a leading zero.
+    while (1..1000).contains(&length)
+        && let [next, tail @ ..] = line
+        && let Some(next) = digit(*next)
+    {
+        length = 10 * length + next;
+        line = tail;
+    }
+    *rest = line.strip_prefix(b"\r\n")?;
+    Some(length)
 }
 
 #[cold]

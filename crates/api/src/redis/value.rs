@@ -60,6 +60,12 @@ impl Value {
         write_number(b'*', length, out);
     }
 
+    /// Writes what [`Value::Bulk`] would.
+    #[inline]
+    pub fn write_bulk(bytes: &[u8], out: &mut Vec<u8>) {
+        write_bytes(b'$', bytes, out);
+    }
+
     pub fn write(&self, protocol: Protocol, out: &mut Vec<u8>) {
         let is_resp3 = protocol == Protocol::Resp3;
         match self {

@@ -6,9 +6,11 @@ use flotilla_node::boot::Identity;
 use flotilla_node::fuzzing;
 use flotilla_protocol::call::{Question, RoutedCall, Topic};
 use flotilla_protocol::copies::CopySize;
+use flotilla_protocol::get_batch::{GetResult, GetResults, GetResultsBuilder};
 use flotilla_protocol::message::{
     DegradedReason, Forward, LeaderCommit, LeaderCommits, PeerMessage, ScanForward,
 };
+use flotilla_protocol::put_batch::{Put, PutBatch, Puts, PutsBuilder};
 use flotilla_protocol::request::{Failure, FailureReason, NodeProfile, Reply, Request};
 use flotilla_protocol::scan::{PageFill, ScanChunk, ScanItem, ScanPart, ScanRequest};
 use flotilla_protocol::terms::{Privileges, ReservationId};
@@ -18,9 +20,9 @@ use flotilla_state_machine::{Item, MutationBatch, Mutations, ReplicaState};
 use flotilla_types::wire::Reader;
 use flotilla_types::{
     Change, ClusterId, Condition, Edit, GroupId, Instant, Key, KeyRange, Lifetime, LogIndex, Match,
-    Membership, MembershipChange, Mutation, MutationResult, NodeId, Operation, OperationResult,
-    Pages, ReplicaId, RequestId, Slot, Slots, Space, Tag, Term, Timestamp, Transaction, Ttl,
-    ValueType, Version, WriteTicket,
+    Membership, MembershipChange, Mutation, MutationResult, NodeId, Operation, Pages, ReplicaId,
+    RequestId, Slot, Slots, Space, Tag, Term, Timestamp, Transaction, Ttl, ValueType, Version,
+    WriteTicket,
 };
 use std::time::Duration;
 
@@ -32,12 +34,33 @@ fn condition() -> Condition {
     Condition { if_match: Some(Match::Versions(vec![Version(7)])), if_none_match: Some(Match::Any) }
 }
 
+fn puts() -> Puts {
+    let mut puts = PutsBuilder::default();
+    puts.push(Put { key: b"a", value: b"value", ttl: None });
+    puts.push(Put { key: b"b", value: b"", ttl: Some(Duration::from_secs(1)) });
+    puts.finish(Space::DEFAULT)
+}
+
+fn get_results() -> GetResults {
+    let mut results = GetResultsBuilder::new(3);
+    results.push(GetResult::Unread);
+    results.push(GetResult::Absent);
+    results.push(GetResult::Value {
+        version: Version(7),
+        tag: Tag::STRING,
+        value: b"value",
+        expires_at: Some(Timestamp(9)),
+    });
+    results.finish()
+}
+
 pub(super) fn mutations(input: &[u8]) {
     let Some((clock, decoded)) = decode_mutations(Bytes::copy_from_slice(input)) else { return };
     let mut batch = MutationBatch::default();
     let push = |item: &Item| match item {
         Item::Mutation(mutation) => batch.push(mutation),
         Item::ShardWrite(step) => batch.push_step(step),
+        Item::Puts(puts) => batch.push_puts(puts),
     };
     if !decoded.iter().all(push) {
         return; // Too large for one entry.
@@ -72,8 +95,11 @@ pub(super) fn mutations_seeds() -> Vec<Vec<u8>> {
         transaction: Transaction::of(operations),
         ..Part::default()
     }));
+    let mut packed = MutationBatch::default();
+    packed.push_puts(&puts());
     vec![
         run.finish(Timestamp(42)).to_vec(),
+        packed.finish(Timestamp(42)).to_vec(),
         entry(&[Mutation::edit(page, store), Mutation::edit(key("a"), Edit::Detach)]),
         entry(&[Mutation { condition: condition(), ..Mutation::put(key("a"), "value") }]),
         entry(&[Mutation::put_with_ttl(key("a"), "value", Ttl::For(Duration::from_secs(1)))]),
@@ -269,16 +295,8 @@ pub(super) fn messages() -> Vec<PeerMessage> {
         forward(Request::Get { key: key("k") }),
         forward(Request::Write(put)),
         forward(Request::GetBatch(group, [key("a"), key("b")].into())),
-        reply(Reply::Batch(vec![
-            None,
-            Some(OperationResult::Absent),
-            Some(OperationResult::Value {
-                version: Version(7),
-                tag: Tag::STRING,
-                value: body.clone(),
-                expires_at: Some(Timestamp(9)),
-            }),
-        ])),
+        reply(Reply::Batch(get_results())),
+        forward(Request::PutBatch(group, PutBatch::new(puts(), 2).into())),
         forward(Request::Call(Box::new(call))),
         forward_with(ReservationId(7).into(), Request::Transaction(Box::default())),
         reply(Reply::Called(body.clone())),

@@ -5,7 +5,9 @@ use crate::TypedRequest;
 use flotilla_protocol::age::Age;
 use flotilla_protocol::counts::DatabaseCounts;
 use flotilla_protocol::deadlines::{DeadlinePage, DeadlineRequest};
+use flotilla_protocol::get_batch::GetResults;
 use flotilla_protocol::home::HomeOfKeys;
+use flotilla_protocol::put_batch::PutBatch;
 use flotilla_protocol::request::{Reply, Request};
 use flotilla_protocol::restore::{RestoreState, RestoreStep, ShardState};
 use flotilla_protocol::terms::ReservationId;
@@ -162,10 +164,17 @@ pub fn restore(shard: ShardId, step: RestoreStep) -> TypedRequest<Option<Restore
     })
 }
 
-/// Reads each key at its own moment. `None`: the key needs its own get.
-pub fn get_batch(shard: ShardId, keys: Vec<Key>) -> TypedRequest<Vec<Option<OperationResult>>> {
-    TypedRequest::new(Request::GetBatch(shard.group(), keys.into()), |reply| match reply {
+/// Reads each key at its own moment.
+pub fn get_batch(shard: ShardId, keys: Arc<[Key]>) -> TypedRequest<GetResults> {
+    TypedRequest::new(Request::GetBatch(shard.group(), keys), |reply| match reply {
         Reply::Batch(results) => Some(results),
+        _ => None,
+    })
+}
+
+pub fn put_batch(shard: ShardId, batch: PutBatch) -> TypedRequest<()> {
+    TypedRequest::new(Request::PutBatch(shard.group(), Arc::new(batch)), |reply| match reply {
+        Reply::Transaction(_) => Some(()),
         _ => None,
     })
 }

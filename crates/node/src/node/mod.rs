@@ -37,6 +37,7 @@ use flotilla_protocol::admin::REMOVED;
 use flotilla_protocol::keyspace::SlotMap;
 use flotilla_protocol::message::PeerMessage;
 use flotilla_protocol::report::{Figures, KeyLoad};
+use flotilla_protocol::request::{Failure, Reply};
 use flotilla_protocol::stats::NodeStats;
 use flotilla_storage::log::Recovered;
 pub use flotilla_types::failure_detection::TICK;
@@ -203,7 +204,10 @@ impl Node {
                     may_write,
                     ..Waiter::new(ReplyTo::Local(reply_id), expires)
                 };
-                if waiter.must_be_held(cx) && request.is_write() {
+                let must_be_held = waiter.must_be_held(cx) && request.is_write();
+                if must_be_held && request.is_batch() {
+                    turn.answer(waiter.to, Reply::Failed(Failure::interrupted()));
+                } else if must_be_held {
                     let latest_start = now.instant + (expires - now.instant) / 2;
                     self.held.push(HeldRequest { latest_start, is_new: true, waiter, request });
                 } else {

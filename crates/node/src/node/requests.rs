@@ -165,7 +165,10 @@ fn for_new_owner(request: Request, terms: &mut PackedTerms) -> Option<Request> {
         Request::WriteShard(_, ref step) if let ShardWrite::Run(part) = &**step => {
             Request::Transaction(Box::new(part.transaction.clone()))
         }
-        Request::WriteShard(..) | Request::ReadShard(..) | Request::GetBatch(..) => return None,
+        Request::WriteShard(..)
+        | Request::ReadShard(..)
+        | Request::GetBatch(..)
+        | Request::PutBatch(..) => return None,
         request => return Some(request),
     };
     // A reservation is only valid at its shard. If the keys now span shards, the coordinator

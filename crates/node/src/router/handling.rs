@@ -66,7 +66,7 @@ impl Handling {
                 Handling { at_former_leader: AtFormerLeader::Stays, ..READ }
             }
             Request::Transaction(transaction) if transaction.is_read_only() => READ,
-            Request::Write(_) | Request::Transaction(_) => WRITE,
+            Request::Write(_) | Request::PutBatch(..) | Request::Transaction(_) => WRITE,
             Request::Call(call) => Handling::of_call(call.may_write, terms),
             Request::WriteShard(_, step) => Handling::of_step(step),
             Request::ReadShard(_, read) => Handling::of_read(read),

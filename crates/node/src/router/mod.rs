@@ -176,7 +176,7 @@ impl Router {
             return unanswered::refuse(&waiter, &request, failure, turn);
         }
         if let Some(end) = waiter.held_after_wake_until(cx) {
-            return self.park(group, waiter, request, end, cx);
+            return self.park(group, waiter, request, end, cx, turn);
         }
         // One lookup for all the steps below.
         let found = local.replica_of(group);
@@ -202,7 +202,7 @@ impl Router {
                 self.forward(hop, group, waiter, request, local, cx, turn);
             }
             None if cx.control.is_dropped(group) => turn.moved(waiter, request, 0),
-            None => self.park(group, waiter, request, Instant::ZERO, cx),
+            None => self.park(group, waiter, request, Instant::ZERO, cx, turn),
         }
     }
 
@@ -213,10 +213,14 @@ impl Router {
         request: Request,
         not_before: Instant,
         cx: &Context,
+        turn: &mut Turn,
     ) {
         // A pause for a full link is no fault.
         if not_before == Instant::ZERO {
             cx.note_held_up();
+        }
+        if request.is_batch() {
+            return turn.answer(waiter.to, Reply::Failed(Failure::interrupted()));
         }
         self.parked.entry(group).or_default().push(Parked { waiter, request, not_before });
     }
@@ -355,7 +359,7 @@ impl Router {
                 outcome: Outcome::NotApplied,
                 ..
             }) if !waiter.is_of_peer() => {
-                self.park(group, waiter, request, Instant::ZERO, cx);
+                self.park(group, waiter, request, Instant::ZERO, cx, turn);
             }
             Reply::Failed(failure)
                 if failure.cause() == Some(Cause::ArrivedLate) && !waiter.is_of_peer() =>
@@ -425,7 +429,7 @@ impl Router {
         if waiter.is_of_peer() {
             turn.refuse(waiter.to, FailureReason::NotLeader, NOT_LEADER);
         } else {
-            self.park(group, waiter, request, not_before, cx);
+            self.park(group, waiter, request, not_before, cx, turn);
         }
     }
 
@@ -453,6 +457,7 @@ impl Router {
                 request,
                 Instant::ZERO,
                 cx,
+                turn,
             ),
         }
     }
@@ -468,7 +473,7 @@ impl Router {
                 if not_before <= cx.now.instant && (is_known || has_moved || has_hop()) {
                     self.route(waiter, request, local, cx, turn);
                 } else {
-                    self.park(group, waiter, request, not_before, cx);
+                    self.park(group, waiter, request, not_before, cx, turn);
                 }
             }
         }
@@ -511,7 +516,8 @@ fn group_of(request: &Request, cx: &Context) -> GroupId {
     match request {
         Request::WriteShard(group, _)
         | Request::ReadShard(group, _)
-        | Request::GetBatch(group, _) => *group,
+        | Request::GetBatch(group, _)
+        | Request::PutBatch(group, _) => *group,
         Request::Call(call) if let Some(key) = &call.key => cx.group_of(key),
         _ => request.key().map_or(GroupId::CONTROL, |key| cx.group_of(key)),
     }

@@ -413,8 +413,8 @@ fn only_a_large_prepare_waits_for_a_full_link() {
         };
         let request = Request::WriteShard(SHARD.group, ShardWrite::Prepare(prepare).into());
         let waiter = Waiter::new(ReplyTo::Local(ReplyId(1)), at(60).instant);
-        test.call(0, |router, _, cx, _| {
-            router.park(SHARD.group, waiter, request, at(1).instant, cx)
+        test.call(0, |router, _, cx, turn| {
+            router.park(SHARD.group, waiter, request, at(1).instant, cx, turn)
         });
         test.hear_peers(1);
         let effects = test.call(1, |router, local, cx, turn| router.tick(local, cx, turn));

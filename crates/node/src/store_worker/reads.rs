@@ -3,13 +3,13 @@
 use super::{REPLACED, describe, view_reads};
 use crate::turn::effect::{RangeJob, ReadJob};
 use crate::turn::event::{Event, StoreEvent};
-use flotilla_protocol::get_batch::VALUE_BYTES_MAX;
+use flotilla_protocol::get_batch::{GetResult, GetResultsBuilder, VALUE_BYTES_MAX};
 use flotilla_protocol::request::{Failure, FailureReason, Reply};
 use flotilla_state_machine::read::key;
 use flotilla_state_machine::read::key::Found;
 use flotilla_state_machine::run_scan;
 use flotilla_storage::store::{StateStore, StoreError};
-use flotilla_types::{Instant, Key, OperationResult, SMALL_BYTES_MAX};
+use flotilla_types::{Instant, Key, SMALL_BYTES_MAX};
 
 /// Reads many rows of a view. Returns the events for the node.
 pub fn run_range(job: RangeJob) -> Vec<Event> {
@@ -69,22 +69,31 @@ impl ReadJob {
     ) -> Reply {
         let mut one = ReadJob { batch: None, ..self.clone() };
         let mut room = VALUE_BYTES_MAX;
-        let read = |key: &Key| {
+        let mut results = GetResultsBuilder::new(self.keys().len());
+        for key in self.keys() {
             if room == 0 {
-                return None;
+                results.push(GetResult::Unread);
+                continue;
             }
             one.key = key.clone();
-            match one.read_cached(store, 0).or_else(|| read_tables(&one))? {
-                ReadAttempt::Done(Reply::Absent, None) => Some(OperationResult::Absent),
-                ReadAttempt::Done(Reply::Value { version, tag, value, expires_at }, None) => {
-                    let fits = value.len() <= room.min(SMALL_BYTES_MAX);
-                    room = room.saturating_sub(value.len());
-                    fits.then_some(OperationResult::Value { version, tag, value, expires_at })
+            match &one.read_cached(store, 0).or_else(|| read_tables(&one)) {
+                Some(ReadAttempt::Done(Reply::Absent, None)) => results.push(GetResult::Absent),
+                Some(ReadAttempt::Done(Reply::Value { version, tag, value, expires_at }, None))
+                    if value.len() <= room.min(SMALL_BYTES_MAX) =>
+                {
+                    room -= value.len();
+                    let (version, tag, expires_at) = (*version, *tag, *expires_at);
+                    results.push(GetResult::Value { version, tag, value, expires_at });
                 }
-                _ => None,
+                // It was read in vain, which also takes time.
+                Some(ReadAttempt::Done(reply, _)) => {
+                    room = room.saturating_sub(reply.value_bytes());
+                    results.push(GetResult::Unread);
+                }
+                Some(ReadAttempt::TooLong(_)) | None => results.push(GetResult::Unread),
             }
-        };
-        Reply::Batch(self.keys().iter().map(read).collect())
+        }
+        Reply::Batch(results.finish())
     }
 
     /// Reads the key, unless its value is stored in chunks and exceeds `bytes_max`.

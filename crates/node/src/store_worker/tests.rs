@@ -182,7 +182,7 @@ fn batch_leaves_cold_and_long_values_to_single_gets() {
     let answered = |names: &[&str]| {
         let job = ReadJob { batch: Some(names.iter().map(|name| key(name)).collect()), ..get("a") };
         let Reply::Batch(results) = job.read_batch(&store, |_| None) else { panic!("no batch") };
-        Vec::from_iter(results.iter().map(Option::is_some))
+        Vec::from_iter((0..names.len()).map(|index| results.operation_result(index).is_some()))
     };
     assert_eq!(answered(&["a", "long", "cold", "a"]), [true, false, false, true]);
     assert_eq!(answered(&["a"; 9])[7..], [true, false]);

@@ -62,14 +62,14 @@ impl Monitors {
     pub(super) fn add(
         &self,
         command: &Command,
-        words: &[Bytes],
+        words: &[impl AsRef<[u8]>],
         database: Space,
         from: SocketAddr,
     ) {
         let now = UNIX_EPOCH.elapsed().unwrap_or_default();
         let time = format!("{}.{:06}", now.as_secs(), now.subsec_micros());
         let mut line = format!("{time} [{} {from}]", database.number()).into_bytes();
-        for (position, word) in words.iter().enumerate() {
+        for (position, word) in words.iter().map(AsRef::as_ref).enumerate() {
             if line.len() > LINE_BYTES_MAX {
                 quote(&omitted(words.len() - position, "arguments"), &mut line);
                 break;

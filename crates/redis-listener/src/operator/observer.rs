@@ -74,6 +74,28 @@ impl<'a> Observer<'a> {
         }
     }
 
+    fn note_accepted(
+        &mut self,
+        command: &'static Command,
+        words: &[impl AsRef<[u8]>],
+        database: Space,
+    ) {
+        if let [_, key] = words {
+            self.look_for_direct_greeting(key.as_ref());
+        }
+        self.pending.push(command);
+        self.listed.note_command(command);
+        let monitors = &self.server.shared.tools.monitors;
+        if monitors.is_active() && !command.has(Flags::ADMIN) {
+            monitors.add(command, words, database, self.listed.address());
+        }
+    }
+
+    fn note_begun(&mut self, first: &[impl AsRef<[u8]>]) {
+        self.began = Instant::now();
+        self.sample.set(first);
+    }
+
     pub(super) fn start_monitor(&mut self) {
         let monitors = &self.server.shared.tools.monitors;
         self.monitor.get_or_insert_with(|| monitors.join(self.listed.id()));
@@ -175,20 +197,19 @@ impl Tools for Observer<'_> {
     }
 
     fn accept(&mut self, command: &'static Command, words: &[Bytes], database: Space) {
-        if let [_, key] = words {
-            self.look_for_direct_greeting(key);
-        }
-        self.pending.push(command);
-        self.listed.note_command(command);
-        let monitors = &self.server.shared.tools.monitors;
-        if monitors.is_active() && !command.has(Flags::ADMIN) {
-            monitors.add(command, words, database, self.listed.address());
-        }
+        self.note_accepted(command, words, database);
+    }
+
+    fn accept_plain(&mut self, command: &'static Command, words: &[&[u8]], database: Space) {
+        self.note_accepted(command, words, database);
     }
 
     fn begin(&mut self, first: &[Bytes]) {
-        self.began = Instant::now();
-        self.sample.set(first);
+        self.note_begun(first);
+    }
+
+    fn begin_plain(&mut self, first: &[&[u8]]) {
+        self.note_begun(first);
     }
 
     /// The commands share the time equally.

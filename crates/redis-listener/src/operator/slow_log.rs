@@ -137,11 +137,11 @@ impl Entry {
 }
 
 impl Sample {
-    pub(super) fn set(&mut self, words: &[Bytes]) {
+    pub(super) fn set(&mut self, words: &[impl AsRef<[u8]>]) {
         self.clear();
         let kept = if words.len() > WORDS_MAX { WORDS_MAX - 1 } else { words.len() };
         self.omitted_words = words.len() - kept;
-        for word in &words[..kept] {
+        for word in words[..kept].iter().map(AsRef::as_ref) {
             self.starts.extend_from_slice(&word[..word.len().min(SAMPLED_BYTES_MAX)]);
             self.lengths.push(word.len());
         }

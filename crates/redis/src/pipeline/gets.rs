@@ -4,40 +4,59 @@
 //! Neither request can be given a space. So the size of the last values sets how many are sent.
 
 use super::member::Member;
+use super::pause::Pause;
+use crate::batches::{Joiner, Place};
 use crate::{Service, Session};
-use flotilla_commands::Parsed;
+use flotilla_commands::{Parsed, Plan};
 use flotilla_gateway::requests;
 use flotilla_protocol::request::Failure;
-use flotilla_types::{Feature, Key, Operation, OperationResult, SMALL_BYTES_MAX, ShardId};
-use futures_util::future::{Either, select};
+use flotilla_types::{Feature, Key, Operation, OperationResult, Permit, SMALL_BYTES_MAX};
 use std::collections::BTreeSet;
-use std::pin::pin;
+use std::time::Duration;
 
 /// Larger values cost more than their requests.
-const BATCHED_BYTES_MAX: usize = 4 << 10;
+pub(super) const BATCHED_BYTES_MAX: usize = 4 << 10;
 /// The requests of one round: at most, and before any size is known.
 const SINGLES_MAX: usize = 64;
 const SINGLES_FIRST: usize = 8;
-/// After a key that a batch has left out, this many short steps try none.
-const UNBATCHED_STEPS: u8 = 4;
 
 #[derive(Default)]
 pub(super) struct Gets {
     /// The mean of the last round.
     value_bytes: Option<usize>,
-    unbatched_steps: u8,
+    pub(super) pause: Pause,
+    /// Whether the pause covers the current run.
+    is_paused: bool,
+    /// For the small values in flight, which no other pool counts.
+    permits: Vec<Permit>,
 }
 
-/// The gets that are sent together.
-struct Round<'a> {
-    service: &'a Service,
-    /// What is left of the step's space. The last reply may exceed it.
-    space: usize,
-    answered: usize,
+/// The gets to send next.
+struct RoundSize {
+    count: usize,
+    /// What each value is expected to have.
+    value_bytes: usize,
+    is_memory_short: bool,
+}
+
+/// What the gets of a round have got.
+#[derive(Default)]
+pub(super) struct Answered {
+    count: usize,
     bytes: usize,
+    /// Whether a batch has left a command open.
+    has_missed: bool,
+    /// The longest time for which such a command has waited in a refused batch.
+    pub(super) waited: Duration,
 }
 
 impl Gets {
+    /// Call this before each run of the pipeline.
+    pub(super) fn begin_run(&mut self) {
+        self.is_paused = self.pause.is_on();
+        self.pause.count_run();
+    }
+
     /// The members whose values do not fit stay open.
     pub(super) async fn run(
         &mut self,
@@ -46,119 +65,178 @@ impl Gets {
         session: &Session<'_>,
     ) {
         let service = session.service;
-        let buffers = &service.settings().unread.buffers;
-        let mut may_batch = (self.unbatched_steps == 0 || open.len() > SINGLES_MAX)
-            && service.node.allows(Feature::GetBatches);
-        self.unbatched_steps = self.unbatched_steps.saturating_sub(1);
-        let mut permits = Vec::new();
+        let is_paused = self.is_paused || self.pause.is_on();
+        let mut may_batch =
+            (!is_paused || open.len() > SINGLES_MAX) && service.node.allows(Feature::GetBatches);
+        let mut waited = service.time_spent.get();
         while !open.is_empty() && space > 0 {
-            // Small values are never refused. So while memory is short, few are read at a time.
-            let room =
-                if service.unread().is_crowded() { 0 } else { space.min(buffers.available()) };
-            let value_bytes =
-                self.value_bytes.unwrap_or((room / SINGLES_FIRST).max(SMALL_BYTES_MAX));
-            let count = (room.max(SMALL_BYTES_MAX) / value_bytes).clamp(1, open.len());
-            let uncounted_bytes = count * value_bytes.min(SMALL_BYTES_MAX);
-            permits.extend(
-                (uncounted_bytes > SMALL_BYTES_MAX).then(|| buffers.charge(uncounted_bytes)),
-            );
-
-            let mut round = Round { service, space, answered: 0, bytes: 0 };
-            // A shared batch cannot end with one client, so a closed connection sends its own gets.
-            if may_batch
-                && count > 1
-                && value_bytes <= BATCHED_BYTES_MAX
-                && !session.presence.is_closed()
-            {
-                if !round.run_batched(&mut open[..count], value_bytes, session).await {
+            let size = self.size_of_round(open.len(), space, service);
+            self.charge(&size, service);
+            let members = &mut open[..size.count];
+            // The close of its client could end the batches of all others.
+            let answered = if may_batch && size.suits_batches() && !session.presence.is_closed() {
+                let answered = run_batched(members, size.value_bytes, space, session).await;
+                if answered.has_missed {
                     may_batch = false;
-                    self.unbatched_steps = UNBATCHED_STEPS;
+                    waited += answered.waited;
+                    self.pause.note_miss();
+                } else {
+                    self.pause.note_success();
                 }
+                answered
             } else {
-                let count_max = if room == 0 { 1 } else { SINGLES_MAX };
-                Box::pin(round.run_singly(&mut open[..count.min(count_max)])).await;
-            }
-            self.value_bytes = round.bytes.checked_div(round.answered).or(self.value_bytes);
+                let count = size.count.min(if size.is_memory_short { 1 } else { SINGLES_MAX });
+                let singles = run_singly(&mut members[..count], space, service);
+                Box::pin(service.after_waiting(waited, singles)).await
+            };
+            self.value_bytes = answered.bytes.checked_div(answered.count).or(self.value_bytes);
             open.retain(|member| member.is_open());
+            space = space.saturating_sub(answered.bytes);
             // The next step has room for a whole round.
-            space = if round.bytes > round.space { 0 } else { round.space };
+            if answered.bytes > space {
+                break;
+            }
+        }
+        self.release();
+    }
+
+    /// If so many gets can join the batches in one round, counts their memory until
+    /// [`Gets::release`], and returns the size that each value is expected to have.
+    pub(super) fn join_whole(&mut self, count: usize, service: &Service) -> Option<usize> {
+        let size = self.size_of_round(count, service.space_of_gets(), service);
+        if size.count < count || !size.suits_batches() {
+            return None;
+        }
+        self.charge(&size, service);
+        Some(size.value_bytes)
+    }
+
+    /// Batches have answered all gets that [joined them](Gets::join_whole).
+    pub(super) fn note_batched(&mut self, count: usize, reply_bytes: usize) {
+        self.value_bytes = Some(reply_bytes / count);
+        self.pause.note_success();
+    }
+
+    pub(super) fn release(&mut self) {
+        self.permits.clear();
+    }
+
+    fn size_of_round(&self, open: usize, space: usize, service: &Service) -> RoundSize {
+        // Small values are never refused. So while memory is short, few are read at a time.
+        let available = service.settings().unread.buffers.available();
+        let room = if service.unread().is_crowded() { 0 } else { space.min(available) };
+        let value_bytes = self.value_bytes.unwrap_or((room / SINGLES_FIRST).max(SMALL_BYTES_MAX));
+        let count = (room.max(SMALL_BYTES_MAX) / value_bytes).clamp(1, open);
+        RoundSize { count, value_bytes, is_memory_short: room == 0 }
+    }
+
+    fn charge(&mut self, size: &RoundSize, service: &Service) {
+        let uncounted_bytes = size.count * size.value_bytes.min(SMALL_BYTES_MAX);
+        if uncounted_bytes > SMALL_BYTES_MAX {
+            self.permits.push(service.settings().unread.buffers.charge(uncounted_bytes));
         }
     }
 }
 
-fn get_of<'a>(member: &'a &mut Member) -> (ShardId, &'a Key) {
-    match (member.shard, member.last.parsed.operations()) {
-        (Some(shard), [Operation::Get(key)]) => (shard, key),
-        _ => unreachable!("this lane has only gets"),
+impl RoundSize {
+    fn suits_batches(&self) -> bool {
+        self.count > 1 && self.value_bytes <= BATCHED_BYTES_MAX
     }
 }
 
-impl Round<'_> {
-    /// Returns whether the batches have answered all keys.
-    async fn run_batched(
-        &mut self,
-        members: &mut [&mut Member],
-        value_bytes: usize,
-        session: &Session<'_>,
-    ) -> bool {
-        let joined =
-            self.service.join_batches(&Vec::from_iter(members.iter().map(get_of)), value_bytes);
-        self.service.send_batches().await;
-        let mut left_out = BTreeSet::new();
-        for (get, member) in joined.iter().zip(members) {
-            if let Some(answer) = get.pending_answer()
-                && let Either::Right(_) = select(answer, pin!(session.presence.closed())).await
-            {
-                return false;
-            }
-            // A later get of a key must not return an older value.
-            let is_behind = !left_out.is_empty() && left_out.contains(get_of(member).1);
-            match get.result() {
-                Some(result) if !is_behind => self.answer(member, result),
-                _ => drop(left_out.insert(get_of(member).1.clone())),
-            }
-        }
-        left_out.is_empty()
-    }
+fn plan_of(member: &Member) -> &Plan {
+    let Parsed::Keys(plan) = &member.last.parsed else { unreachable!("it is a get or a set") };
+    plan
+}
 
-    /// The gets of one key share a request.
-    async fn run_singly(&mut self, members: &mut [&mut Member]) {
-        let service = self.service;
-        let mut keys: Vec<&Key> = Vec::new();
-        let mut places = Vec::new();
-        for (_, key) in members.iter().map(get_of) {
-            places.push(keys.iter().position(|other| *other == key).unwrap_or_else(|| {
-                keys.push(key);
-                keys.len() - 1
-            }));
+fn key_of(member: &Member) -> &Key {
+    plan_of(member).operations[0].key()
+}
+
+async fn run_batched(
+    members: &mut [&mut Member],
+    value_bytes: usize,
+    space: usize,
+    session: &Session<'_>,
+) -> Answered {
+    let service = session.service;
+    let waiter = session.presence.waiter();
+    let mut places = Vec::with_capacity(members.len());
+    let keys = members.iter().map(|member| key_of(member)).map(|key| (key.space(), key.as_bytes()));
+    let joiner = Joiner { waiter, slots: &service.node.slots(), places: &mut places };
+    service.batches.join_gets(keys, value_bytes, joiner);
+    waiter.answered().await;
+    answer_members(members.iter_mut().map(|member| &mut **member).zip(&places), space, service)
+}
+
+/// Gives members the replies that their batches have. The last reply may exceed the space.
+pub(super) fn answer_members<'a>(
+    members: impl Iterator<Item = (&'a mut Member, &'a Place)>,
+    space: usize,
+    service: &Service,
+) -> Answered {
+    let mut answered = Answered::default();
+    let mut left_out = BTreeSet::new();
+    for (member, place) in members {
+        if answered.bytes >= space {
+            break;
         }
-        let send = |key: &Key| service.send(requests::run(vec![Operation::Get(key.clone())]));
-        let mut results = Vec::new();
-        for sent in Vec::from_iter(keys.into_iter().map(send)) {
-            results.push(sent.await.map(|mut read| read.results.remove(0)));
+        // A later get of a key must not return an older value. The puts of a key share a batch.
+        let is_behind = !left_out.is_empty() && left_out.contains(key_of(member));
+        let reply = if is_behind { None } else { place.reply(&plan_of(member).shape, service) };
+        if let Some(reply) = reply {
+            member.set_reply(reply);
+            answered.add(member);
+        } else {
+            left_out.insert(key_of(member).clone());
+            if let Some(since) = place.refused_since() {
+                answered.waited = answered.waited.max(service.node.now() - since);
+            }
         }
-        for (member, at) in members.iter_mut().zip(places) {
-            if results[at].as_ref().is_err_and(Failure::lacks_space) {
+    }
+    answered.has_missed = !left_out.is_empty();
+    answered
+}
+
+/// The gets of one key share a request. The last reply may exceed the space.
+async fn run_singly(members: &mut [&mut Member], space: usize, service: &Service) -> Answered {
+    let mut keys: Vec<&Key> = Vec::new();
+    let mut places = Vec::new();
+    for key in members.iter().map(|member| key_of(member)) {
+        places.push(keys.iter().position(|other| *other == key).unwrap_or_else(|| {
+            keys.push(key);
+            keys.len() - 1
+        }));
+    }
+    let send = |key: &Key| service.send(requests::run(vec![Operation::Get(key.clone())]));
+    let mut results: Vec<Result<OperationResult, Failure>> = Vec::new();
+    for sent in Vec::from_iter(keys.into_iter().map(send)) {
+        results.push(sent.await.map(|mut read| read.results.remove(0)));
+    }
+    let mut answered = Answered::default();
+    for (member, at) in members.iter_mut().zip(places) {
+        let reply = match &results[at] {
+            Err(failure) if failure.lacks_space() => {
                 // Its size is unknown, so it counts as all of the space.
-                self.bytes += std::mem::take(&mut self.space);
-                self.answered += 1;
-                return;
+                answered.bytes = answered.bytes.max(space);
+                answered.count += 1;
+                break;
             }
-            self.answer(member, results[at].as_ref());
-        }
+            _ if answered.bytes >= space => continue,
+            Ok(result) => {
+                service.reply(plan_of(member).shape.clone(), std::slice::from_ref(result))
+            }
+            Err(failure) => service.failure_reply(failure.clone()),
+        };
+        member.set_reply(reply);
+        answered.add(member);
     }
+    answered
+}
 
-    fn answer(&mut self, member: &mut Member, result: Result<&OperationResult, &Failure>) {
-        let Parsed::Keys(plan) = &member.last.parsed else { unreachable!("a get has a plan") };
-        if self.space == 0 {
-            return;
-        }
-        member.set_reply(match result {
-            Ok(result) => self.service.reply(plan.shape.clone(), std::slice::from_ref(result)),
-            Err(failure) => self.service.failure_reply(failure.clone()),
-        });
-        self.space = self.space.saturating_sub(member.reply_bytes());
+impl Answered {
+    fn add(&mut self, member: &Member) {
+        self.count += 1;
         self.bytes += member.reply_bytes();
-        self.answered += 1;
     }
 }

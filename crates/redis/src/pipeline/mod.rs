@@ -5,6 +5,7 @@
 //!
 //! | Module | Content |
 //! |---|---|
+//! | `packed`, `pause` | a pipeline of plain gets or sets, which needs no members; when not to pack |
 //! | `member` | a command or a `MULTI`; the commands that end a step |
 //! | `order` | which members take effect together, and which in parallel |
 //! | `step`, `gets` | passes the lanes of a step to `commit`; runs the lane of gets |
@@ -13,6 +14,8 @@
 mod gets;
 mod member;
 mod order;
+mod packed;
+mod pause;
 mod step;
 mod stride;
 
@@ -28,6 +31,8 @@ use flotilla_protocol::request::{Failure, FailureReason};
 use flotilla_types::{Feature, Operation, Permit, SMALL_BYTES_MAX, Transaction};
 use gets::Gets;
 use member::Member;
+use packed::Packed;
+use pause::Pause;
 use std::cell::Cell;
 use std::pin::pin;
 use std::rc::Rc;
@@ -44,8 +49,12 @@ const KEPT_COMMANDS_MAX: usize = 16;
 
 pub(crate) struct Pipeline<'a> {
     service: &'a Service,
-    /// The first member has not run yet.
+    /// Empty while there are members.
+    packed: Packed,
+    /// Before a run, the first member has not run yet.
     members: Vec<Member>,
+    /// Whether the time of the next step has begun already, when its commands were packed.
+    has_begun: bool,
     /// During a run, the replies of so many members are appended already.
     appended: usize,
     bytes: usize,
@@ -54,6 +63,7 @@ pub(crate) struct Pipeline<'a> {
     /// in parallel.
     slots: Arc<SlotMap>,
     gets: Gets,
+    pause_of_puts: Pause,
 }
 
 impl<'a> Pipeline<'a> {
@@ -61,21 +71,24 @@ impl<'a> Pipeline<'a> {
         let slots = service.node.slots();
         Pipeline {
             service,
+            packed: Packed::default(),
             members: Vec::new(),
+            has_begun: false,
             appended: 0,
             bytes: 0,
             operations: 0,
             slots,
             gets: Gets::default(),
+            pause_of_puts: Pause::default(),
         }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.members.is_empty()
+        self.members.len() + self.packed.len() == 0
     }
 
     pub(crate) fn is_full(&self) -> bool {
-        self.members.len() >= COMMANDS_MAX
+        self.members.len() + self.packed.len() >= COMMANDS_MAX
             || self.bytes >= BYTES_MAX
             || self.operations >= Transaction::OPERATIONS_MAX
     }
@@ -97,6 +110,7 @@ impl<'a> Pipeline<'a> {
         if self.is_empty() {
             self.slots = self.service.node.slots();
         }
+        self.unpack(session);
         let mut queued = None;
         if matches!(command.parsed, Parsed::Exec) {
             match session.take_queued() {
@@ -140,13 +154,32 @@ impl<'a> Pipeline<'a> {
         session: &mut Session<'_>,
         transport: &mut dyn Transport,
     ) -> Result<(), TransportError> {
+        if self.is_empty() {
+            return Ok(());
+        }
         (self.bytes, self.operations) = (0, 0);
+        self.pause_of_puts.count_run();
+        self.gets.begin_run();
+        if self.members.is_empty() {
+            self.run_packed(session, transport).await
+        } else {
+            self.run_members(session, transport).await
+        }
+    }
+
+    /// At least one of them is open.
+    async fn run_members(
+        &mut self,
+        session: &mut Session<'_>,
+        transport: &mut dyn Transport,
+    ) -> Result<(), TransportError> {
         match &self.members[..] {
-            [] => Ok(()),
             [only] if only.can_run_directly() => {
                 let only = self.members.pop().expect("it was just matched").last;
                 let command = only.command;
-                session.tools.begin(&only.words);
+                if !std::mem::take(&mut self.has_begun) {
+                    session.tools.begin(&only.words);
+                }
                 let presence = Rc::clone(&session.presence);
                 let reply = presence
                     .poll_during(pin!(commit::run_lone_command(only, session)), transport)
@@ -162,9 +195,7 @@ impl<'a> Pipeline<'a> {
                     .members
                     .iter()
                     .any(|member| matches!(member.last.parsed, Parsed::Exec | Parsed::Reply(_)));
-                self.members.clear();
-                self.appended = 0;
-                self.members.shrink_to(KEPT_COMMANDS_MAX);
+                self.clear_members();
                 if may_have_multi {
                     session.publish_status()
                 } else {
@@ -179,9 +210,16 @@ impl<'a> Pipeline<'a> {
     pub(crate) fn abandon(&mut self, session: &mut Session<'_>, replies: &mut Replies) {
         let failure = Failure::unknown(FailureReason::Timeout, "the node closes this connection");
         let error = session.service.failure_reply(failure);
+        self.unpack(session);
         give_up(&mut self.members[self.appended..], &error, session, replies);
+        self.clear_members();
+    }
+
+    fn clear_members(&mut self) {
         self.members.clear();
+        self.members.shrink_to(KEPT_COMMANDS_MAX);
         self.appended = 0;
+        self.has_begun = false;
     }
 
     async fn run_sections(
@@ -219,7 +257,9 @@ impl<'a> Pipeline<'a> {
                 let held_bytes = held.as_ref().map_or(0, Permit::bytes);
                 let space = service.step_space().saturating_sub(held_bytes);
                 let count = if space > SMALL_BYTES_MAX { stride.count } else { 1 };
-                session.tools.begin(&rest[0].last.words);
+                if !std::mem::take(&mut self.has_begun) {
+                    session.tools.begin(&rest[0].last.words);
+                }
                 let had_waited = has_waited_in_vain.get();
                 let empty_call = &empty_call;
                 let step = Step { keeps_order, space, empty_call, has_waited_in_vain, session };

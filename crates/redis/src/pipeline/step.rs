@@ -11,6 +11,7 @@ use flotilla_api::redis::Value;
 use flotilla_commands::{CallRequest, unshare};
 use flotilla_types::{Change, Operation, Permit, SMALL_BYTES_MAX};
 use futures_util::future::{join, join_all};
+use std::borrow::BorrowMut;
 use std::cell::Cell;
 
 pub(super) struct Step<'a> {
@@ -79,11 +80,11 @@ impl Step<'_> {
         let is_only = batches.len() + usize::from(!of_gets.is_empty()) == 1;
         let batches = join_all(batches.iter_mut().map(async |(_, members)| {
             self.run_batch(members, space).await;
-            if is_only { None } else { self.set_aside(members) }
+            if is_only { None } else { set_aside(members, service) }
         }));
         let gets = async {
             self.run_gets(&mut of_gets, gets).await;
-            if is_only { None } else { self.set_aside(&mut of_gets) }
+            if is_only { None } else { set_aside(&mut of_gets, service) }
         };
         join(batches, gets).await;
     }
@@ -91,20 +92,6 @@ impl Step<'_> {
     async fn run_gets(&self, members: &mut [&mut Member], gets: &mut Gets) {
         let open = members.iter_mut().map(|member| &mut **member).collect();
         gets.run(open, self.space.min(self.session.service.reply_share()), self.session).await;
-    }
-
-    /// Counts large replies as unread while other lanes run. Those may wait for the pool that has
-    /// counted the values so far.
-    fn set_aside(&self, members: &mut [&mut Member]) -> Option<Permit> {
-        let bytes = members.iter().map(|member| member.reply_bytes()).sum();
-        if bytes <= SMALL_BYTES_MAX {
-            return None;
-        }
-        members
-            .iter_mut()
-            .flat_map(|member| &mut member.reply)
-            .for_each(|(reply, _)| unshare(reply));
-        Some(self.session.service.settings().unread.buffers.charge(bytes))
     }
 
     async fn run_batch(&self, members: &mut [&mut Member], space: Option<usize>) {
@@ -118,6 +105,22 @@ impl Step<'_> {
         }
         answer(members, result, is_final, session.service);
     }
+}
+
+/// Counts large replies as unread while other members run. Those may wait for the pool that has
+/// counted the values so far.
+pub(super) fn set_aside(
+    members: &mut [impl BorrowMut<Member>],
+    service: &Service,
+) -> Option<Permit> {
+    let bytes = members.iter().map(|member| member.borrow().reply_bytes()).sum();
+    if bytes <= SMALL_BYTES_MAX {
+        return None;
+    }
+    for (reply, _) in members.iter_mut().flat_map(|member| &mut member.borrow_mut().reply) {
+        unshare(reply);
+    }
+    Some(service.settings().unread.buffers.charge(bytes))
 }
 
 /// Gives the members of a batch their replies. Unless the result is final, those that may succeed

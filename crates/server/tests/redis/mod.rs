@@ -3,6 +3,7 @@
 
 mod absent_keys;
 mod applications;
+mod batches;
 mod blocking;
 mod caching;
 mod calls;
@@ -10,7 +11,6 @@ mod confinement;
 mod databases;
 mod events;
 mod figures;
-mod get_batches;
 mod many_keys;
 mod operator;
 mod pipelines;

@@ -12,23 +12,27 @@ use crate::clients::history::Moment;
 use crate::machine::network::HostNumber;
 use crate::world::{SimEvent, World};
 use flotilla_api::redis::Value;
+use futures_util::future::join;
 use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
 /// The ways in which a write passes a node, with the key `%` and the value `$`. The other keys are
 /// often in other shards. In the last two, all clients wait for each other.
-pub const ORDER_FORMS: [&str; 8] = [
+pub const ORDER_FORMS: [&str; 9] = [
     PLAIN_FORM,
     "MSET %/other $ % $",
     "MULTI; HSET {%}/log f $; SET % $; EXEC",
     "EVAL return(redis.call('SET',KEYS[2],'$')) 2 %/other %",
     "EVAL return(redis.call('SET','%','$')) 0",
     "MSET %/other $ %/third $; SET % $",
+    SHARED_FORM,
     "EVAL redis.call('INCR',KEYS[1])return(redis.call('SET',KEYS[2],'$')) 2 order/count %",
     "MULTI; INCR order/count; SET % $; EXEC",
 ];
 const PLAIN_FORM: &str = "SET % $";
+/// A client that never leaves shares its batch.
+const SHARED_FORM: &str = "SETEX % 999999999 $";
 const STEP: Duration = Duration::from_millis(50);
 /// In a seeded run, one step in so many begins an order.
 const STEPS_PER_ORDER: u64 = 5;
@@ -159,10 +163,19 @@ impl World {
             lost_at: None,
             has_succeeded: has_succeeded.clone(),
         });
+        let company = (form == SHARED_FORM).then(|| format!("SET {{{}}}/company 1", order.key));
         self.add_client(host, async move |client| {
-            let replies =
-                client.open_with(socket).pipeline(text.split(';').map(words).collect()).await;
-            has_succeeded.set(Some(replies.iter().all(Result::is_ok)));
+            let own = async {
+                let commands = text.split(';').map(words).collect();
+                let replies = client.open_with(socket).pipeline(commands).await;
+                has_succeeded.set(Some(replies.iter().all(Result::is_ok)));
+            };
+            let other = async {
+                if let Some(line) = company {
+                    let _ = client.neighbor().open().ask(&line).await;
+                }
+            };
+            join(own, other).await;
         });
     }
 }

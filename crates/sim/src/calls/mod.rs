@@ -100,6 +100,8 @@ pub struct Calls {
     pub has_usual_sizes: Cell<bool>,
     /// Each call is refused, as if its executor had no memory for it.
     pub has_full_executors: Cell<bool>,
+    /// How many batches of puts were sent.
+    pub put_batches: Cell<u64>,
     /// The sums over all executors.
     pub executor_stats: Arc<flotilla_executor::Stats>,
     has_events: OnceCell<bool>,

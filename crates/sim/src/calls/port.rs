@@ -5,6 +5,7 @@
 
 use super::Calls;
 use super::clients::pipelines;
+use crate::coverage::Capability;
 use crate::machine::network::HostNumber;
 use crate::reactor::{Output, Promise, Reactor};
 use bytes::Bytes;
@@ -185,6 +186,13 @@ impl Gateway for Port {
     fn send(&self, request: Request, terms: PackedTerms, timeout: Duration) -> Pending<Reply> {
         if let Some(sweep) = request.transaction().filter(|transaction| is_sweep(transaction)) {
             self.calls.sweeps.borrow_mut().push(sweep.clone());
+        }
+        if let Request::PutBatch(_, batch) = &request {
+            assert!(self.allows(Feature::PutBatches), "earlier releases could not read it");
+            self.calls.put_batches.update(|count| count + 1);
+            if batch.clients() > 1 {
+                self.calls.note_use(Capability::PutBatch);
+            }
         }
         if request.call().is_some() && self.calls.has_full_executors.get() {
             return Box::pin(ready(Reply::Failed(Failure::executor_is_full())));

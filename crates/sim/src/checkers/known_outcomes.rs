@@ -79,7 +79,7 @@ fn is_write(event: &Event) -> bool {
 /// commit of calls may be left to those calls.
 fn is_covered(request: &Request) -> bool {
     match request {
-        Request::Write(_) => true,
+        Request::Write(_) | Request::PutBatch(..) => true,
         Request::Call(call) => call.may_write && call.key.is_some(),
         _ => request.transaction().is_some_and(|transaction| {
             transaction.request_id.is_none()

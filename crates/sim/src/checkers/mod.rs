@@ -100,14 +100,16 @@ pub fn planted(fault: PlantedFault) -> (Family, &'static str) {
         }
         SweepWithoutCheck => (Family::Calls, crate::feeds::BACKUP),
         WatchWithoutList | KeyNotReadyAfterFailedTry => (Family::Calls, calls::BLOCKING),
-        ReadOvertakesWrite | DependentCallsDivided => (Family::Calls, calls::PIPELINES),
+        ReadOvertakesWrite | DependentCallsDivided | RefusedBatchAcknowledged => {
+            (Family::Calls, calls::PIPELINES)
+        }
         WatchedKeysNotSent
         | TransientKeyIgnored
         | ExpiredRowIgnored
         | ForgottenRemovalsIgnored
         | VersionOfRemovalNoted => (Family::Calls, calls::WATCHED_KEYS),
         DisconnectIgnored | AbandonedPopSent => (Family::Calls, calls::DISCONNECTS),
-        AbandonedWriteSent | LateWriteAccepted | WorkOutlivesSender => {
+        AbandonedWriteSent | LateWriteAccepted | WorkOutlivesSender | BatchOutlivesClient => {
             (Family::Calls, calls::ONE_WRITER)
         }
         EvictionFromWrongDatabase | EvictionIgnoresVersion => (Family::Evictions, calls::EVICTIONS),

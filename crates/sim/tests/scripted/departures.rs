@@ -127,7 +127,7 @@ fn lose_node_of_clients(
     }
     // The client of a killed process sees a reset at once.
     let timeout = if matches!(loss, Loss::Kill) { Duration::from_millis(100) } else { seconds(1) };
-    for form in ORDER_FORMS[6..].iter().cycle().take(40) {
+    for form in ORDER_FORMS[7..].iter().cycle().take(40) {
         world.begin_order(victim, form, timeout);
         run_for(&mut world, Duration::from_micros(400));
     }

@@ -1,6 +1,7 @@
 //! Tests of single situations with whole nodes.
 
 mod bad_links;
+mod batches;
 mod busy_keys;
 mod busy_move;
 mod catching_up;

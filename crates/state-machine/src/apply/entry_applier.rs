@@ -123,6 +123,7 @@ impl<S: StateStore> EntryApplier<'_, S> {
         match item {
             Item::Mutation(mutation) => self.apply_mutation(mutation),
             Item::ShardWrite(step) => self.apply_step(*step, rewrite_limit, needs_answers),
+            Item::Puts(puts) => self.apply_puts(&puts),
         }
     }
 

@@ -76,6 +76,7 @@ fn keys_of_entry(data: Bytes) -> Vec<Key> {
         match item {
             Item::Mutation(mutation) => keys.push(mutation.key),
             Item::ShardWrite(step) => keys.extend(keys_of_step(*step)),
+            Item::Puts(puts) => keys.extend(puts.iter().map(|put| puts.key_of(put))),
         }
     }
     keys

@@ -27,6 +27,7 @@ mod loaded_replica;
 pub(super) mod lookahead;
 mod migration;
 pub(super) mod overlay;
+mod packed;
 mod quick;
 pub(crate) mod removals;
 mod restore;

@@ -52,6 +52,9 @@ impl<S: StateStore> Applier<S> {
                     !needs_draft(&part.transaction)
                         && keys.iter().all(|key| self.is_in_memory(key, rows))
                 }
+                Ok(Some(Item::Puts(puts))) => {
+                    puts.iter().all(|put| self.is_in_memory(&puts.key_of(put), rows))
+                }
                 _ => false,
             };
             if !is_quick {

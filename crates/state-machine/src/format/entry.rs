@@ -5,6 +5,7 @@
 //! others.
 
 use bytes::{Bytes, BytesMut};
+use flotilla_protocol::put_batch::Puts;
 use flotilla_protocol::transaction::ShardWrite;
 use flotilla_types::wire::{DecodeError, Reader, Write};
 use flotilla_types::{Feature, LimitFactor, Mutation, Timestamp, WriteTicket};
@@ -30,11 +31,14 @@ const STEP: u8 = 7;
 const LIMITED_STEP: u8 = 20;
 /// Begins the ticket of the next item.
 const TICKET: u8 = 21;
+/// Begins packed puts.
+const PUTS: u8 = 22;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Item {
     Mutation(Mutation),
     ShardWrite(Box<ShardWrite>),
+    Puts(Puts),
 }
 
 /// Encodes the mutations of one entry.
@@ -65,6 +69,14 @@ impl MutationBatch {
     /// mutation.
     pub fn push(&mut self, mutation: &Mutation) -> bool {
         self.add(mutation.encoded_bytes(), mutation.rewrites_value(), |out| mutation.encode(out))
+    }
+
+    /// Like [`MutationBatch::push`]. Needs `Feature::PutBatches`.
+    pub fn push_puts(&mut self, puts: &Puts) -> bool {
+        self.add(1 + puts.encoded_bytes(), false, |out| {
+            out.write_u8(PUTS);
+            puts.encode(out);
+        })
     }
 
     /// Like [`MutationBatch::push`].
@@ -235,6 +247,8 @@ impl Mutations {
         } else if self.reader.skip_if(LIMITED_STEP) {
             self.rewrite_limit = Some(self.reader.value("rewrite limit")?);
             Item::ShardWrite(Box::new(ShardWrite::decode(&mut self.reader)?))
+        } else if self.reader.skip_if(PUTS) {
+            Item::Puts(Puts::decode(&mut self.reader)?)
         } else {
             Item::Mutation(Mutation::decode(&mut self.reader)?)
         }))

@@ -174,6 +174,9 @@ impl Sessions {
             Moved(released) => turn.moved(write.client, write.request, released),
             _ if is_temporary && may_wait => {
                 cx.note_held_up();
+                if write.request.is_batch() {
+                    return turn.answer(write.client.to, Reply::Failed(Failure::interrupted()));
+                }
                 write.refusals += 1;
                 self.paused.push((next_try, write));
             }
@@ -216,8 +219,9 @@ impl Sessions {
         if let Some(failure) = write.client.end_if_abandoned(cx) {
             return turn.answer(write.client.to, Reply::Failed(failure));
         }
-        // The connection of a guest sends it again, without its home.
+        // Connections send a guest again without its home, and the puts of a batch one by one.
         if write.client.terms.is_guest()
+            || write.request.is_batch()
             || write.client.expires <= cx.now.instant + ATTEMPT_TIME_MIN
         {
             return turn.answer(write.client.to, Reply::Failed(Failure::interrupted()));

@@ -217,8 +217,8 @@ impl Limiter {
         if !request.adds_to(self.database) {
             return;
         }
-        let bytes =
-            request.transaction().map_or_else(|| request.bytes(), Transaction::data_bytes) as u64;
+        let own_bytes = || request.mutations().map(Mutation::data_bytes).sum();
+        let bytes = request.transaction().map_or_else(own_bytes, Transaction::data_bytes) as u64;
         self.usage.recently_written_bytes += bytes;
         if self.limit.is_cache {
             self.brake.charge(self.row_bytes(request, length_of));

@@ -172,6 +172,11 @@ impl Clients {
         self.pending.len()
     }
 
+    /// The requests of clients that the first `count` pending writes stand for.
+    pub(crate) fn requests_among(&self, count: usize) -> usize {
+        self.pending[..count].iter().map(|write| write.request.count()).sum()
+    }
+
     /// Among the first `count` pending writes.
     pub(crate) fn decisions_among(&self, count: usize) -> usize {
         self.pending[..count]

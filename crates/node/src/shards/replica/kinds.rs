@@ -77,7 +77,9 @@ impl Arrival {
     #[inline]
     pub(crate) fn of(request: Request) -> Arrival {
         match request {
-            Request::Write(_) | Request::WriteShard(..) => Arrival::Write(WriteRequest(request)),
+            Request::Write(_) | Request::PutBatch(..) | Request::WriteShard(..) => {
+                Arrival::Write(WriteRequest(request))
+            }
             Request::Get { .. } | Request::GetBatch(..) => Arrival::Read(ReadRequest(request)),
             Request::GetStale { key } => Arrival::StaleGet(key),
             Request::ReadShard(group, ref read) => match &**read {
@@ -148,6 +150,7 @@ impl WriteRequest {
     pub(super) fn add_to(&self, entry: &mut MutationBatch) -> bool {
         match &self.0 {
             Request::Write(mutation) => entry.push(mutation),
+            Request::PutBatch(_, batch) => entry.push_puts(batch.puts()),
             Request::WriteShard(_, step) => entry.push_step(step),
             _ => unreachable!("`Arrival::of` makes no other request a write"),
         }

@@ -45,13 +45,14 @@ impl Replica {
         }
     }
 
-    /// The first key has the cost of the request. Each further one may be a command of a pipeline,
-    /// and costs about as much as a read. The executor counts its own commands.
+    /// The first key of each client has the cost of a request. Each further one may be a command of
+    /// a pipeline, and costs about as much as a read. The executor counts its own commands.
     fn add_load_of(&mut self, request: &Request) {
         let has_checks = request.transaction().is_some_and(|one| !one.checks.is_empty());
+        let first_load = if request.is_write() { Load::WRITE } else { 1 };
         let mut keys = request.keys();
-        if let Some(first) = keys.next() {
-            self.add_load(first, if request.is_write() { Load::WRITE } else { 1 });
+        for first in keys.by_ref().take(request.count()) {
+            self.add_load(first, first_load);
         }
         for key in keys.take_while(|_| !has_checks) {
             self.add_load(key, 1);
@@ -144,8 +145,9 @@ impl Shards {
         match Arrival::of(request) {
             Arrival::Write(write) => match refusal {
                 Some(failure) => {
-                    if matches!(failure.reason, FailureReason::DiskFull | FailureReason::Overloaded)
-                    {
+                    use FailureReason::{DiskFull, Overloaded};
+                    // The clients of a batch ask again, and count then.
+                    if matches!(failure.reason, DiskFull | Overloaded) && !write.is_batch() {
                         turn.stats.refused += 1;
                     }
                     turn.answer(waiter.to, Reply::Failed(failure));

@@ -64,15 +64,16 @@ impl Shards {
                 return false;
             }
         };
+        let requests = replica.clients.requests_among(count);
         // The next prepare of their keys must not wait for the commit of decisions.
-        let writes = count - replica.clients.decisions_among(count);
+        let writes = requests - replica.clients.decisions_among(count);
         replica.clients.note_proposed(count, index, term, time, bytes);
         self.usage.note_proposed(bytes);
         self.log.note_proposal(bytes);
         self.write_batch.add(group, index, writes, bytes);
-        self.fast_followers.note_writes(count);
+        self.fast_followers.note_writes(requests);
         turn.stats.proposals += 1;
-        turn.stats.mutations += count as u64;
+        turn.stats.mutations += requests as u64;
         true
     }
 

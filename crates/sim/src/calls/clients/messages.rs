@@ -28,7 +28,7 @@ pub(super) fn payload(number: usize) -> String {
 }
 
 pub(super) fn start(client: &Client) {
-    let all = client.listener.shared.subscribers().clone();
+    let all = client.listener.service.shared().subscribers().clone();
     client.port.spawn(all.clone().run(client.port.clone()));
     for kind in [SubscriptionKind::Channel, SubscriptionKind::Pattern] {
         client.port.spawn(listen(client.listener.connect(), all.clone(), kind));

@@ -3,6 +3,7 @@
 mod caches;
 mod connection;
 pub(super) mod counters;
+mod crowds;
 mod disconnects;
 pub(super) mod documents;
 mod events;
@@ -40,7 +41,8 @@ const CALM_THINK_MS_MAX: u64 = 6_000;
 /// The state that the clients of a process share.
 pub(super) struct Listener {
     port: Rc<Port>,
-    shared: Arc<Shared>,
+    /// Each client has a sibling of it.
+    service: Rc<Service>,
     /// The keys on which a client blocks without a timeout, with its socket.
     pub(super) awaited: RefCell<BTreeMap<Key, Rc<SocketState>>>,
 }
@@ -111,8 +113,11 @@ impl Listener {
             pools,
         });
         port.spawn(shared.blocked().clone().watch_keys(port.clone()));
+        let service = Rc::new(Service::new(port.clone(), shared, Arc::default(), Rng::new(0)));
+        let sender = Rc::clone(&service);
+        port.spawn(async move { sender.send_batches().await });
         let listener =
-            Rc::new(Listener { port: Rc::clone(port), shared, awaited: RefCell::default() });
+            Rc::new(Listener { port: Rc::clone(port), service, awaited: RefCell::default() });
         messages::start(&listener.connect());
         listener
     }
@@ -123,12 +128,7 @@ impl Listener {
             port: Rc::clone(&self.port),
             calls: Rc::clone(&self.port.calls),
             listener: Rc::clone(self),
-            service: Service::new(
-                self.port.clone(),
-                Arc::clone(&self.shared),
-                Arc::default(),
-                Rng::new(client),
-            ),
+            service: self.service.sibling(Arc::default(), Rng::new(client)),
             caller: Arc::new(Caller { user: Bytes::new(), rights: Rights::ADMIN, client }),
         }
     }
@@ -156,6 +156,7 @@ impl Listener {
             Box::pin(self.connect().repeat(disconnects::step)),
             Box::pin(self.connect().repeat(counters::step)),
             Box::pin(self.connect().repeat(trims::step)),
+            Box::pin(self.connect().repeat(crowds::step)),
         ]
     }
 }
@@ -188,6 +189,11 @@ impl Client {
             }
             self.port.sleep_up_to(THINK_MS_MAX).await;
         }
+    }
+
+    /// Another client of the same thread.
+    pub fn neighbor(&self) -> Client {
+        self.listener.connect()
     }
 
     /// A key that no other step uses.

@@ -186,8 +186,11 @@ fn is_try(waiting: &Waiting) -> bool {
 }
 
 fn is_batch_of_gets(waiting: &Waiting) -> bool {
-    let Waiting::Request(_, request) = waiting else { return false };
-    matches!(**request, Request::GetBatch(..))
+    matches!(waiting, Waiting::Request(_, request) if matches!(**request, Request::GetBatch(..)))
+}
+
+fn is_batch(waiting: &Waiting) -> bool {
+    matches!(waiting, Waiting::Request(_, request) if request.is_batch())
 }
 
 pub(super) fn decided_by(request: &Request) -> Option<TransactionId> {
@@ -382,8 +385,10 @@ impl WaitingRequests {
         }
         let is_try = is_try(waiting);
         let may_wait = match obstacle {
-            // Its keys then get their own requests, so that only the locked ones wait.
-            Obstacle::Holder(_) | Obstacle::Hold if is_batch_of_gets(waiting) => false,
+            // This delays all gets alike, and earlier releases would take a refusal as final.
+            Obstacle::OldClock if is_batch_of_gets(waiting) => true,
+            // Its clients then send their own requests, so that none waits for the keys of another.
+            _ if is_batch(waiting) => false,
             // Its locks in higher shards could block the transactions that a release waits for.
             Obstacle::Hold if is_try => {
                 return Verdict::Refuse(Obstacle::Queue.failure());
