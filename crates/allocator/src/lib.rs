@@ -27,9 +27,13 @@ const LARGE_BUDGET_BYTES: u64 = 1 << 30;
 /// mimalloc keeps blocks up to this size in pages of 64 KiB.
 const SMALL_BLOCK_BYTES_MAX: usize = 10 << 10;
 const PURGE_DELAY_MS: c_long = 10;
+/// With a large budget, mimalloc itself returns pages this seldom.
+const LARGE_PURGE_DELAY_MS: c_long = 60_000;
 const PURGE_KIB_MIN: c_long = 64;
 const NEVER: c_long = -1;
 const RETURN_INTERVAL: Duration = Duration::from_secs(1);
+/// A process that uses less CPU time in each [`RETURN_INTERVAL`] is idle.
+const BUSY_CPU_TIME_MIN: Duration = Duration::from_millis(100);
 
 /// Whether new large blocks come from the C library. It is never cleared.
 static USES_SYSTEM: AtomicBool = AtomicBool::new(false);
@@ -38,6 +42,15 @@ static USES_SYSTEM: AtomicBool = AtomicBool::new(false);
 static ALLOCATOR: Allocator = Allocator;
 
 struct Allocator;
+
+/// What the process uses.
+#[derive(Clone, Copy, Debug)]
+pub struct Usage {
+    /// `None` if it is unknown.
+    pub resident_bytes: Option<u64>,
+    /// Since its start.
+    pub cpu_time: Duration,
+}
 
 #[inline(always)]
 fn belongs_in_system(bytes: usize) -> bool {
@@ -127,13 +140,15 @@ pub fn set_defaults() {
 
 /// Makes the allocator keep little freed memory if the budget is small.
 ///
-/// Otherwise, mimalloc keeps freed pages for a second, and asks for huge pages. Both save CPU
-/// time, but can together need more memory than a small node has.
+/// Otherwise, mimalloc leaves freed pages to [`keep_returning_pages`], and asks for huge pages.
+/// Both save CPU time, but can together need more memory than a small node has.
 ///
 /// It also lets a thread own pages that were full. If other threads free their blocks, as with the
 /// rows of a large call, those pages stay unused for as long as their owner is idle.
 pub fn adapt_to(budget: ByteSize) {
     if budget.0 >= LARGE_BUDGET_BYTES {
+        // SAFETY: this call takes only numbers, and no other thread allocates yet.
+        unsafe { sys::mi_option_set_default(sys::mi_option_purge_delay, LARGE_PURGE_DELAY_MS) };
         return;
     }
     let unused: c_ulong = 0;
@@ -165,14 +180,26 @@ fn use_system_for_large_blocks() {
 ///
 /// mimalloc does that only while other pages are freed, and the C library only at the end of its
 /// heap. So after a burst, an idle node would keep them.
-pub fn keep_returning_pages() -> io::Result<()> {
-    let run = || {
+pub fn keep_returning_pages(budget: ByteSize, measure: fn() -> Usage) -> io::Result<()> {
+    let run = move || {
+        let mut before = measure();
         loop {
             thread::sleep(RETURN_INTERVAL);
-            return_pages();
+            let now = measure();
+            if !keeps_pages(budget, before, now) {
+                return_pages();
+            }
+            before = now;
         }
     };
     thread::Builder::new().name("allocator".to_owned()).spawn(run).map(drop)
+}
+
+/// A busy node soon needs its freed pages again, and the kernel would have to clear each of them.
+fn keeps_pages(budget: ByteSize, before: Usage, now: Usage) -> bool {
+    let is_busy = now.cpu_time.saturating_sub(before.cpu_time) >= BUSY_CPU_TIME_MIN;
+    let has_room = now.resident_bytes.is_some_and(|bytes| bytes <= budget.0 / 2);
+    budget.0 >= LARGE_BUDGET_BYTES && is_busy && has_room
 }
 
 fn return_pages() {

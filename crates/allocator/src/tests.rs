@@ -3,6 +3,7 @@ use std::hint::black_box;
 use std::sync::{Barrier, Mutex, MutexGuard, Once, PoisonError};
 
 const MIB: usize = 1 << 20;
+const SMALL_BUDGET: ByteSize = ByteSize(96 << 20);
 
 /// The tests measure the whole process, so only one may run at a time.
 fn small_node() -> MutexGuard<'static, ()> {
@@ -11,7 +12,7 @@ fn small_node() -> MutexGuard<'static, ()> {
     let process = PROCESS.lock().unwrap_or_else(PoisonError::into_inner);
     ADAPTED.call_once(|| {
         set_defaults();
-        adapt_to(ByteSize(96 << 20));
+        adapt_to(SMALL_BUDGET);
     });
     return_pages();
     process
@@ -59,7 +60,8 @@ fn threads_share_the_memory_of_freed_large_blocks() {
 #[test]
 fn freed_pages_between_used_ones_return() {
     let _process = small_node();
-    keep_returning_pages().unwrap();
+    let idle = || Usage { resident_bytes: None, cpu_time: Duration::ZERO };
+    keep_returning_pages(SMALL_BUDGET, idle).unwrap();
     for block_bytes in [1 << 10, 64 << 10] {
         let before = resident_bytes();
         let all = blocks(block_bytes, 64 * MIB);
@@ -71,6 +73,21 @@ fn freed_pages_between_used_ones_return() {
         });
         assert!(has_shrunk, "{} blocks of {block_bytes} need {} MiB", kept.len(), grown_mib());
     }
+}
+
+#[test]
+fn only_a_busy_node_below_half_of_a_large_budget_keeps_its_pages() {
+    let keeps = |budget_mib: u64, resident_mib: Option<u64>, cpu_ms| {
+        let resident_bytes = resident_mib.map(|mib| mib << 20);
+        let before = Usage { resident_bytes, cpu_time: Duration::from_secs(60) };
+        let now = Usage { cpu_time: before.cpu_time + Duration::from_millis(cpu_ms), ..before };
+        keeps_pages(ByteSize(budget_mib << 20), before, now)
+    };
+    assert!(keeps(1024, Some(512), 100));
+    assert!(!keeps(1024, Some(513), 100));
+    assert!(!keeps(1024, Some(512), 99));
+    assert!(!keeps(1024, None, 100));
+    assert!(!keeps(1023, Some(1), 100));
 }
 
 #[test]

@@ -46,8 +46,9 @@ fn serve(settings: Settings, flags: &ArgMatches) -> Result<ExitCode, CommandErro
     let settings = settings.load(flags).map_err(|error| usage(&error))?;
     if let Some(budget) = settings.memory_bytes.or_else(|| default_memory_bytes(1).ok()) {
         flotilla_allocator::adapt_to(budget);
+        flotilla_allocator::keep_returning_pages(budget, measure_usage)
+            .context("starting the thread of the allocator")?;
     }
-    flotilla_allocator::keep_returning_pages().context("starting the thread of the allocator")?;
     let format = settings.log_format.unwrap_or_default();
     log_to_stderr(settings.log_level.as_deref().unwrap_or("warn"), format)?;
     for name in unknown_variables() {
@@ -63,6 +64,11 @@ fn serve(settings: Settings, flags: &ArgMatches) -> Result<ExitCode, CommandErro
         }
         Err(error) => Err(error.into()),
     }
+}
+
+fn measure_usage() -> flotilla_allocator::Usage {
+    let (cpu_time, _disk_bytes) = flotilla_host::process::own_usage();
+    flotilla_allocator::Usage { resident_bytes: flotilla_host::process::resident_bytes(), cpu_time }
 }
 
 /// Other users of the machine can see the arguments of a process, but not its environment. So this

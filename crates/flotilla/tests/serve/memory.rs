@@ -1,4 +1,4 @@
-//! A node with the smallest memory budget.
+//! The memory of a node, mostly with the smallest budget.
 
 use super::{binary, exit_code, spec, start, start_ready};
 use crate::redis::Redis;
@@ -6,9 +6,11 @@ use flotilla_api::redis::Value;
 use flotilla_host::process::size_of;
 use flotilla_load::LoadReport;
 use flotilla_local_cluster::NodeProcess;
+use flotilla_local_cluster::polling::wait_blocking;
 use flotilla_local_cluster::{NodeSpec, free_addresses};
 use std::path::Path;
 use std::process::Command;
+use std::time::Duration;
 
 fn small_node(dir: &Path) -> NodeSpec {
     let mut spec = spec("n1", dir, None);
@@ -100,6 +102,38 @@ fn largest_call_fits_with_events_tracking_and_field_deadlines() {
         println!("{setting}, {write}: {count} keys, {peak_mib} MiB");
         assert!(peak_mib <= BUDGET_MIB * 5 / 4);
     }
+}
+
+/// While it is busy, such a node keeps the pages that it has freed.
+#[test]
+fn idle_node_with_a_large_budget_returns_its_memory() {
+    const QUEUED_MIB: u64 = 128;
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut spec = small_node(dir.path());
+    spec.flags = vec!["--memory-bytes=8GiB".into()];
+    let process = start_ready(&spec);
+    let before_mib = anonymous_mib(&process);
+    let set = format!("SET key {}", "v".repeat(1 << 20));
+    let mut clients = [(); 4].map(|()| Redis::at(spec.resp.expect("a listener")));
+    for redis in &mut clients {
+        redis.run("MULTI");
+        for _ in 0..QUEUED_MIB / 4 {
+            redis.run(&set);
+        }
+    }
+    let grown_mib = || anonymous_mib(&process).saturating_sub(before_mib);
+    assert!(grown_mib() > QUEUED_MIB / 4 * 3, "{} MiB", grown_mib());
+    for redis in &mut clients {
+        redis.run("DISCARD");
+    }
+    let has_shrunk = || (grown_mib() < QUEUED_MIB / 4).then_some(());
+    wait_blocking("the return of the pages", Duration::from_secs(30), has_shrunk)
+        .unwrap_or_else(|error| panic!("{error}: {} MiB", grown_mib()));
+}
+
+fn anonymous_mib(process: &NodeProcess) -> u64 {
+    let status = std::fs::read_to_string(format!("/proc/{}/status", process.id())).expect("Linux");
+    size_of(&status, "RssAnon:").expect("a size") >> 20
 }
 
 fn peak_mib(process: &NodeProcess) -> u64 {
