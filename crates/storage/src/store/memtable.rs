@@ -1,4 +1,7 @@
-//! Rows in memory: sorted for scans and checkpoints, and hashed for single reads.
+//! Rows in memory: hashed for single reads, and sorted for views and checkpoints.
+//!
+//! A write changes only the [`Memtable`], which lists the changed rows. Its owner moves that list
+//! into [`SortedRows`] when it needs their order.
 
 #![expect(clippy::disallowed_types, reason = "nothing depends on the order of the hash map")]
 
@@ -6,6 +9,7 @@ use super::layout::{GENERATION_PREFIX_BYTES, TABLE_DATA};
 use super::{RowWrite, WriteBatch};
 use bytes::{Buf, Bytes, BytesMut};
 use std::cmp::Ordering;
+use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{BuildHasherDefault, Hasher};
 use std::sync::Arc;
@@ -14,6 +18,8 @@ use xxhash_rust::xxh3::xxh3_64;
 /// Memory of a row beside its key and value.
 const ROW_OVERHEAD: usize = 150;
 const LEAF_ROWS_MAX: usize = 32;
+/// New rows are sorted together if they are this many times as many as the sorted ones.
+const REBUILD_FACTOR: usize = 4;
 /// Whether the row has a value, and the length of its key.
 const HEADER_BYTES: usize = 5;
 
@@ -25,11 +31,28 @@ pub(super) struct Row(Arc<[u8]>);
 #[derive(Debug, Default)]
 pub struct RowBuilder(BytesMut);
 
+/// The newest row of each key.
 #[derive(Debug, Default)]
 pub(super) struct Memtable {
-    pub(super) sorted: SortedRows,
-    /// By the hash of their key. Of two keys with the same hash, it has one.
-    by_hash: HashMap<u64, Row, BuildHasherDefault<IsHash>>,
+    /// By the hash of their key.
+    by_hash: HashMap<u64, Slot, BuildHasherDefault<IsHash>>,
+    /// The keys whose hash another key had first.
+    by_key: BTreeMap<Vec<u8>, Slot>,
+    /// The newest row of each key that has changed since [`Memtable::take_unsorted`].
+    unsorted: Vec<Row>,
+    /// The number of rows that have left `unsorted`.
+    taken: usize,
+    /// Of keys and values.
+    bytes: usize,
+    /// The memory of replaced rows that stay among the sorted ones until the next sort.
+    replaced_bytes: usize,
+}
+
+#[derive(Debug)]
+struct Slot {
+    row: Row,
+    /// Among all rows that were ever in [`Memtable::unsorted`].
+    position: usize,
 }
 
 /// Copies share their leaves until one of them changes.
@@ -135,27 +158,109 @@ impl Memtable {
     pub(super) fn take(&mut self) -> Memtable {
         let by_hash =
             HashMap::with_capacity_and_hasher(self.by_hash.len(), BuildHasherDefault::default());
-        std::mem::replace(self, Memtable { sorted: SortedRows::default(), by_hash })
+        std::mem::replace(self, Memtable { by_hash, ..Memtable::default() })
     }
 
     pub(super) fn get(&self, key: &[u8]) -> Option<&Row> {
-        match self.by_hash.get(&xxh3_64(key))? {
-            row if row.key() == key => Some(row),
-            _ => self.sorted.get(key),
-        }
+        self.get_hashed(key, xxh3_64(key))
+    }
+
+    #[inline]
+    fn get_hashed(&self, key: &[u8], hash: u64) -> Option<&Row> {
+        let first = self.by_hash.get(&hash)?;
+        let slot = if first.row.key() == key { first } else { self.by_key.get(key)? };
+        Some(&slot.row)
     }
 
     pub(super) fn insert(&mut self, row: Row) {
-        self.by_hash.insert(xxh3_64(row.key()), row.clone());
-        self.sorted.insert(row);
+        let hash = xxh3_64(row.key());
+        self.insert_hashed(row, hash);
     }
 
+    #[inline]
+    fn insert_hashed(&mut self, row: Row, hash: u64) {
+        self.bytes += row.bytes();
+        let mut new = Slot { row: row.clone(), position: self.taken + self.unsorted.len() };
+        let slot = match self.by_hash.entry(hash) {
+            Entry::Vacant(vacant) => {
+                vacant.insert(new);
+                return self.unsorted.push(row);
+            }
+            Entry::Occupied(first) if first.get().row.key() == row.key() => first.into_mut(),
+            Entry::Occupied(_) => match self.by_key.get_mut(row.key()) {
+                Some(slot) => slot,
+                None => {
+                    self.by_key.insert(row.key().to_vec(), new);
+                    return self.unsorted.push(row);
+                }
+            },
+        };
+        self.bytes -= slot.row.bytes();
+        if let Some(at) = slot.position.checked_sub(self.taken) {
+            new.position = slot.position;
+            self.unsorted[at] = row;
+        } else {
+            self.replaced_bytes += slot.row.bytes() + ROW_OVERHEAD;
+            self.unsorted.push(row);
+        }
+        *slot = new;
+    }
+
+    /// The rows that have changed since the last call, for [`SortedRows::extend`].
+    pub(super) fn take_unsorted(&mut self) -> Vec<Row> {
+        self.taken += self.unsorted.len();
+        self.replaced_bytes = 0;
+        std::mem::take(&mut self.unsorted)
+    }
+
+    /// In no order.
+    pub(super) fn into_rows(self) -> impl Iterator<Item = Row> {
+        self.by_hash.into_values().chain(self.by_key.into_values()).map(|slot| slot.row)
+    }
+
+    /// Of keys and values.
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Includes the sorted rows.
     pub(super) fn memory_bytes(&self) -> usize {
-        self.sorted.bytes + self.sorted.count * ROW_OVERHEAD
+        let count = self.by_hash.len() + self.by_key.len();
+        self.bytes + count * ROW_OVERHEAD + self.replaced_bytes
     }
 }
 
 impl SortedRows {
+    /// The keys of the rows must differ.
+    fn of(rows: Vec<Row>) -> SortedRows {
+        let count = rows.len();
+        let mut bytes = 0;
+        let mut lists: BTreeMap<Prefix, Vec<(Start, Row)>> = BTreeMap::new();
+        for row in rows {
+            let (prefix, start) = split(row.key());
+            bytes += row.bytes();
+            lists.entry(prefix).or_default().push((start, row));
+        }
+        let parts = lists.into_iter().map(|(prefix, rows)| (prefix, Part::of(rows))).collect();
+        SortedRows { parts: Arc::new(parts), bytes, count }
+    }
+
+    /// Adds or replaces rows. Their keys must differ.
+    pub(super) fn extend(&mut self, rows: Vec<Row>) {
+        if rows.len() <= REBUILD_FACTOR * self.count {
+            for row in rows {
+                self.insert(row);
+            }
+            return;
+        }
+        let older = std::mem::replace(self, SortedRows::of(rows));
+        for row in older.rows() {
+            if self.get(row.key()).is_none() {
+                self.insert(row.clone());
+            }
+        }
+    }
+
     pub(super) fn get(&self, key: &[u8]) -> Option<&Row> {
         let (prefix, start) = split(key);
         let part = self.parts.get(&prefix)?;
@@ -197,6 +302,18 @@ impl SortedRows {
 }
 
 impl Part {
+    fn of(mut rows: Vec<(Start, Row)>) -> Part {
+        rows.sort_unstable_by(|(start, row), (other_start, other)| {
+            compare_starts(start, other_start).then_with(|| row.key().cmp(other.key()))
+        });
+        let mut rest = rows.into_iter();
+        let mut leaves = Vec::new();
+        while rest.len() > 0 {
+            leaves.push(Leaf::new(rest.by_ref().take(LEAF_ROWS_MAX - 1).collect()));
+        }
+        Part(Arc::new(leaves))
+    }
+
     /// The position of the leaf that a key belongs in.
     fn find(&self, start: Start, key: &[u8]) -> usize {
         self.0
@@ -303,6 +420,7 @@ fn numbers<const N: usize>(bytes: &[u8]) -> [u64; N] {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use flotilla_types::Rng;
 
     /// Otherwise, a full disk would refuse the checkpoint that frees it, and one hot key would
     /// cause checkpoints.
@@ -314,6 +432,50 @@ mod tests {
             rows.insert(Row::new(&write));
             assert_eq!(rows.get(b"k").map(Row::to_write), Some(write));
         }
-        assert_eq!((rows.sorted.bytes, rows.memory_bytes()), (1, 1 + ROW_OVERHEAD));
+        assert_eq!((rows.bytes(), rows.memory_bytes()), (1, 1 + ROW_OVERHEAD));
+    }
+
+    #[test]
+    fn replaced_row_counts_while_it_is_among_the_sorted_ones() {
+        let row = Row::new(&RowWrite { key: "k".into(), value: Some("value".into()) });
+        let mut rows = Memtable::default();
+        rows.insert(row.clone());
+        let once = rows.memory_bytes();
+        rows.take_unsorted();
+        for _ in 0..3 {
+            rows.insert(row.clone());
+        }
+        assert_eq!((rows.bytes(), rows.memory_bytes()), (6, 2 * once));
+        assert_eq!(rows.take_unsorted(), [row]);
+        assert_eq!(rows.memory_bytes(), once);
+    }
+
+    /// Most keys share their hash with others.
+    #[test]
+    fn rows_equal_a_map_however_seldom_they_are_sorted() {
+        let mut rng = Rng::new(1);
+        let hash_of = |key: &[u8]| xxh3_64(key) % 200;
+        for _ in 0..50 {
+            let mut rows = Memtable::default();
+            let mut sorted = SortedRows::default();
+            let mut model = BTreeMap::new();
+            for _ in 0..6 {
+                for _ in 0..1 << rng.below(10) {
+                    let zeros = "0".repeat(40 * rng.below(2) as usize);
+                    let key = format!("{}{zeros}{}", rng.below(2), rng.below(150));
+                    let value = Some(rng.next_u64().to_string().into());
+                    let row = Row::new(&RowWrite { key: key.clone().into(), value });
+                    rows.insert_hashed(row.clone(), hash_of(key.as_bytes()));
+                    model.insert(key.into_bytes(), row);
+                }
+                for (key, row) in &model {
+                    assert_eq!(rows.get_hashed(key, hash_of(key)), Some(row));
+                }
+                sorted.extend(rows.take_unsorted());
+                assert!(sorted.rows().eq(model.values()));
+                assert_eq!((sorted.bytes, sorted.count), (rows.bytes(), model.len()));
+            }
+            assert_eq!(rows.into_rows().count(), model.len());
+        }
     }
 }

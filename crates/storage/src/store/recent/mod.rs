@@ -10,6 +10,9 @@
 //! written   the rows of that checkpoint; later a cache for single reads
 //! engine    everything else
 //! ```
+//!
+//! Only views and checkpoints need the order of the rows, so they sort the rows that have changed.
+//! Single reads and writes continue meanwhile.
 
 #[cfg(test)]
 mod tests;
@@ -34,15 +37,16 @@ const SCANNED_TOMBSTONES_MAX: usize = 100_000;
 /// the program that has filled the disk would take that space too, before anyone deletes keys.
 const RESERVE_TOMBSTONES_MIN: usize = 64;
 
-/// Clones share the store.
+/// Clones share the store. Locks are taken in the order of the fields.
 #[derive(Clone, Debug)]
 pub struct RecentStore<S> {
     engine: S,
     /// From this size on, a checkpoint is due. At one and a half times as much, writes wait.
     checkpoint_bytes: usize,
     lead_bytes: Arc<AtomicUsize>,
-    layers: Arc<RwLock<Layers>>,
     checkpoints: Arc<(Mutex<Checkpoints>, Condvar)>,
+    sorted: Arc<Mutex<SortedLayers>>,
+    layers: Arc<RwLock<Layers>>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -57,16 +61,23 @@ enum Checkpoints {
 #[derive(Debug, Default)]
 struct Layers {
     recent: Memtable,
-    /// Its sorted rows are those that the engine does not have yet.
     written: Memtable,
-    /// The memory of `written`.
-    written_bytes: usize,
+    /// Whether the engine does not have the rows of `written` yet.
+    is_writing: bool,
     /// About how many deleted rows of keys the engine does not have yet.
     tombstones: usize,
     /// The part of `tombstones` that the running checkpoint writes.
     written_tombstones: usize,
     /// Deleted rows that slow scans have read since the last checkpoint began.
     scanned_tombstones: Arc<AtomicUsize>,
+}
+
+/// The rows of the [`Layers`], each as of its last sort.
+#[derive(Debug, Default)]
+struct SortedLayers {
+    recent: SortedRows,
+    /// Empty once the engine has them.
+    written: SortedRows,
 }
 
 impl<S: StateStore> RecentStore<S> {
@@ -80,8 +91,9 @@ impl<S: StateStore> RecentStore<S> {
             engine,
             checkpoint_bytes,
             lead_bytes: Arc::default(),
-            layers: Arc::default(),
             checkpoints: Arc::default(),
+            sorted: Arc::default(),
+            layers: Arc::default(),
         }
     }
 
@@ -95,6 +107,10 @@ impl<S: StateStore> RecentStore<S> {
 
     fn change(&self) -> RwLockWriteGuard<'_, Layers> {
         self.layers.write().expect("no thread panics with this lock")
+    }
+
+    fn sorted(&self) -> MutexGuard<'_, SortedLayers> {
+        self.sorted.lock().expect("no thread panics with this lock")
     }
 
     /// Waits until no checkpoint is running.
@@ -120,7 +136,6 @@ impl<S: StateStore> RecentStore<S> {
     ) -> Result<(), StoreError> {
         let _no_checkpoint = self.wait_for_checkpoint()?;
         let mut layers = self.change();
-        layers.written_bytes = 0;
         let written = std::mem::take(&mut layers.written);
         drop((layers, written));
         change()
@@ -146,10 +161,10 @@ impl<S: StateStore> RecentStore<S> {
         }
     }
 
-    /// Begins a checkpoint, and returns its rows and those of the previous one.
-    fn begin_checkpoint(&self) -> Result<(SortedRows, Memtable), StoreError> {
+    /// Begins a checkpoint, and returns the rows of the previous one.
+    fn begin_checkpoint(&self) -> Result<Memtable, StoreError> {
         let mut state = self.wait_for_checkpoint()?;
-        let bytes = self.read().recent.sorted.bytes;
+        let bytes = self.read().recent.bytes();
         if !self.engine.has_room(bytes) {
             self.release_reserve_for_deletes();
         }
@@ -158,17 +173,25 @@ impl<S: StateStore> RecentStore<S> {
         }
         *state = Checkpoints::Running;
         drop(state);
+        let mut sorted = self.sorted();
+        sorted.written = std::mem::take(&mut sorted.recent);
         let mut layers = self.change();
         let recent = layers.recent.take();
-        layers.written_bytes = recent.memory_bytes();
+        layers.is_writing = true;
         layers.written_tombstones = layers.tombstones;
         layers.scanned_tombstones = Arc::default();
-        let sorted = recent.sorted.clone();
-        let old = std::mem::replace(&mut layers.written, recent);
-        Ok((sorted, old))
+        Ok(std::mem::replace(&mut layers.written, recent))
     }
 
-    fn finish_checkpoint(&self, rows: &SortedRows) -> Result<(), StoreError> {
+    fn sort_checkpoint(&self) -> SortedRows {
+        let mut sorted = self.sorted();
+        let unsorted = self.change().written.take_unsorted();
+        sorted.written.extend(unsorted);
+        sorted.written.clone()
+    }
+
+    fn finish_checkpoint(&self) -> Result<(), StoreError> {
+        let rows = self.sort_checkpoint();
         let written = if rows.bytes == 0 {
             Ok(())
         } else {
@@ -178,12 +201,13 @@ impl<S: StateStore> RecentStore<S> {
             // Views now read them from the disk, as a scrub must. Single reads still find them by
             // their hash.
             Ok(()) => {
+                self.sorted().written = SortedRows::default();
                 let mut layers = self.change();
-                layers.written.sorted = SortedRows::default();
+                layers.is_writing = false;
                 layers.tombstones -= layers.written_tombstones;
             }
             Err(StoreError::DiskFull(_)) => {
-                self.change().take_back();
+                self.take_back();
                 self.release_reserve_for_deletes();
             }
             // Without them, a view would be older than the state.
@@ -197,16 +221,29 @@ impl<S: StateStore> RecentStore<S> {
         ended.notify_all();
         written
     }
+
+    /// The rows of a checkpoint that could not be written belong to the next one.
+    fn take_back(&self) {
+        let mut sorted = self.sorted();
+        sorted.recent = std::mem::take(&mut sorted.written);
+        let mut layers = self.change();
+        layers.is_writing = false;
+        let older = std::mem::take(&mut layers.written);
+        let newer = std::mem::replace(&mut layers.recent, older);
+        for row in newer.into_rows() {
+            layers.recent.insert(row);
+        }
+    }
 }
 
 impl Layers {
-    /// The rows of a checkpoint that could not be written belong to the next one.
-    fn take_back(&mut self) {
-        self.written_bytes = 0;
-        let newer = std::mem::replace(&mut self.recent, std::mem::take(&mut self.written));
-        for row in newer.sorted.rows() {
-            self.recent.insert(row.clone());
-        }
+    fn get(&self, key: &[u8]) -> Option<&Row> {
+        self.recent.get(key).or_else(|| self.written.get(key))
+    }
+
+    /// The rows of a checkpoint that the engine does not have yet.
+    fn writing(&self) -> Option<&Memtable> {
+        self.is_writing.then_some(&self.written)
     }
 }
 
@@ -225,9 +262,7 @@ impl<S: StateStore> StateStore for RecentStore<S> {
     }
 
     fn get_recent(&self, key: &[u8]) -> Option<Option<Bytes>> {
-        let layers = self.read();
-        let row = layers.recent.get(key).or_else(|| layers.written.get(key))?;
-        Some(row.shared_value())
+        self.read().get(key).map(Row::shared_value)
     }
 
     fn get_once(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
@@ -256,12 +291,12 @@ impl<S: StateStore> StateStore for RecentStore<S> {
     }
 
     fn begin_persist(&self) -> Result<Persist, StoreError> {
-        let (rows, old) = self.begin_checkpoint()?;
+        let old = self.begin_checkpoint()?;
         let store = self.clone();
         Ok(Box::new(move || {
             // Freeing many rows takes too long for the apply thread.
             drop(old);
-            store.finish_checkpoint(&rows)
+            store.finish_checkpoint()
         }))
     }
 
@@ -276,7 +311,8 @@ impl<S: StateStore> StateStore for RecentStore<S> {
 
     fn is_durable(&self, key: &[u8]) -> bool {
         let layers = self.read();
-        layers.recent.get(key).is_none() && layers.written.sorted.get(key).is_none()
+        layers.recent.get(key).is_none()
+            && layers.writing().is_none_or(|rows| rows.get(key).is_none())
     }
 
     fn has_tables_within(&self, prefix: &[u8]) -> bool {
@@ -297,7 +333,8 @@ impl<S: StateStore> StateStore for RecentStore<S> {
 
     fn has_room(&self, bytes: usize) -> bool {
         let layers = self.read();
-        self.engine.has_room(layers.recent.sorted.bytes + layers.written.sorted.bytes + bytes)
+        let writing_bytes = layers.writing().map_or(0, Memtable::bytes);
+        self.engine.has_room(layers.recent.bytes() + writing_bytes + bytes)
     }
 
     fn copy_space(&self) -> CopySpace {
@@ -346,13 +383,18 @@ impl<S: StateStore> StateStore for RecentStore<S> {
     }
 
     fn view(&self) -> Result<RecentView<S::View>, StoreError> {
-        let layers = self.read();
+        let mut sorted = self.sorted();
+        let mut layers = self.change();
         // With the lock, so that no later checkpoint is in the view.
-        Ok(RecentView {
-            layers: [layers.recent.sorted.clone(), layers.written.sorted.clone()],
-            engine: self.engine.view()?,
-            scanned_tombstones: Arc::clone(&layers.scanned_tombstones),
-        })
+        let engine = self.engine.view()?;
+        let recent = layers.recent.take_unsorted();
+        let written = layers.written.take_unsorted();
+        let scanned_tombstones = Arc::clone(&layers.scanned_tombstones);
+        drop(layers);
+        sorted.recent.extend(recent);
+        sorted.written.extend(written);
+        let layers = [sorted.recent.clone(), sorted.written.clone()];
+        Ok(RecentView { layers, engine, scanned_tombstones })
     }
 
     fn disk_bytes(&self) -> u64 {
@@ -361,7 +403,7 @@ impl<S: StateStore> StateStore for RecentStore<S> {
 
     fn memory(&self) -> StoreMemory {
         let layers = self.read();
-        let recent_bytes = (layers.recent.memory_bytes() + layers.written_bytes) as u64;
+        let recent_bytes = (layers.recent.memory_bytes() + layers.written.memory_bytes()) as u64;
         StoreMemory { recent_bytes, ..self.engine.memory() }
     }
 }

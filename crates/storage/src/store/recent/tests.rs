@@ -42,7 +42,8 @@ fn random_key(rng: &mut Rng) -> Vec<u8> {
 #[test]
 fn store_equals_a_map() {
     let mut rng = Rng::new(5);
-    for _ in 0..20 {
+    for round in 0..20 {
+        let steps_per_view = 1 << (round % 5);
         let (mut store, mut model, mut durable) =
             (RecentStore::new(SimulatedStore::new()), Model::new(), Model::new());
         let mut writing: Option<(Persist, Model)> = None;
@@ -96,12 +97,15 @@ fn store_equals_a_map() {
                 .map(|(key, value)| (key.clone(), value.clone()));
             let expected: Vec<_> =
                 if back { range.rev().take(count).collect() } else { range.take(count).collect() };
-            let mut view = store.view().expect("no faults");
-            assert_eq!(rows(&view, &from, &to, count, back), expected);
             assert_eq!(
                 store.get(&from).expect("no faults").map(Vec::from),
                 model.get(&from).cloned()
             );
+            if !rng.chance(1, steps_per_view) {
+                continue;
+            }
+            let mut view = store.view().expect("no faults");
+            assert_eq!(rows(&view, &from, &to, count, back), expected);
             view.keep_only(&to[..1]);
             assert_eq!(view.get(&to).expect("no faults").map(Vec::from), model.get(&to).cloned());
         }
@@ -125,7 +129,7 @@ fn write_to_full_memory_waits_for_the_checkpoint() {
             fill();
             has_ended.load(SeqCst)
         });
-        while store.read().recent.sorted.bytes == 0 {
+        while store.read().recent.bytes() == 0 {
             std::thread::yield_now();
         }
         has_ended.store(true, SeqCst);
