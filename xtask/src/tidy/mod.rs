@@ -44,6 +44,7 @@ const EXCEPTIONS: &[&str] = &[
     "crates/storage/src/store/engine/reserve.rs",
     "crates/storage/src/store/engine/tests/backlog.rs",
     "crates/storage/src/store/engine/tests/faults.rs",
+    "crates/storage/src/store/engine/tests/filters.rs",
     "crates/storage/src/store/engine/tests/mod.rs",
     "crates/storage/src/store/engine/tests/size.rs",
     "crates/storage/src/store/memtable.rs",

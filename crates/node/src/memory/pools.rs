@@ -53,7 +53,7 @@ impl MemoryBudget {
         let part = |name, share_bytes, pools| Part { name, share_bytes, pools };
         let single = |name, pool: PoolLimit| part(name, pool.bytes, vec![pool]);
         vec![
-            single("caches", own("cached rows and blocks", self.cache_bytes)),
+            single("caches", own("rows, blocks, lengths and filters", self.cache_bytes)),
             single(
                 "recent_rows",
                 own("rows until a checkpoint", self.row_bytes()).with_overdraft(command),

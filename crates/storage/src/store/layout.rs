@@ -28,6 +28,10 @@ pub const REPLICA_PREFIX_BYTES: usize = 13;
 /// Length of `[table][group][replica][generation]`.
 pub const GENERATION_PREFIX_BYTES: usize = 17;
 pub const CHECKSUM_BYTES: usize = 4;
+/// The tag and the version, which follow the checksum in the row of a key.
+const KEY_HEADER_BYTES: usize = 9;
+/// The tag of a plain string: its value is inline, and it has no deadline.
+const TAG_PLAIN: u8 = 0;
 
 /// Kinds of data rows. A number is never reused. A replica stops if it finds an unknown kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -176,6 +180,19 @@ pub(crate) fn is_row_of_key(row: &[u8]) -> bool {
     use RowKind::{Chunk, Key, SpaceChunk, SpaceKey};
     let kind = row.get(GENERATION_PREFIX_BYTES).copied().and_then(RowKind::from_byte);
     matches!(kind, Some(Key | Chunk | SpaceKey | SpaceChunk))
+}
+
+/// Whether a row has the version of a key.
+pub(crate) fn is_head_of_key(row: &[u8]) -> bool {
+    let kind = row.get(GENERATION_PREFIX_BYTES).copied();
+    row.first() == Some(&TABLE_DATA) && kind.is_some_and(RowKind::is_key)
+}
+
+/// The length of the string in the row of a key. `None` unless it is a plain string.
+#[inline]
+pub(crate) fn plain_length(value: &[u8]) -> Option<u16> {
+    let length = value.len().checked_sub(CHECKSUM_BYTES + KEY_HEADER_BYTES)?;
+    if value[CHECKSUM_BYTES] == TAG_PLAIN { length.try_into().ok() } else { None }
 }
 
 /// The first key after all keys that start with `prefix`.

@@ -110,7 +110,7 @@ pub struct MergeStatus {
 pub struct StoreMemory {
     /// Both layers of recent rows.
     pub recent_bytes: u64,
-    /// Cached rows and blocks.
+    /// Cached rows, blocks and lengths, and whole filters.
     pub cache_bytes: u64,
     /// The top levels of the tables' indexes and filters.
     pub index_bytes: u64,
@@ -147,6 +147,13 @@ pub trait StateStore: Clone + Send + Sync + 'static {
     /// Like [`StateStore::get`], for a row that is about to be replaced, and so not worth caching.
     fn get_once(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         self.get(key)
+    }
+
+    /// The length of the value in the row of a key, if it is a plain string: inline, and without a
+    /// deadline. Never reads a table, so `None` proves nothing. No write of the key may run beside
+    /// it.
+    fn plain_length(&self, _key: &[u8]) -> Option<u16> {
+        None
     }
 
     /// Writes a batch, which is durable after [`StateStore::persist`]. Blocks while the engine has

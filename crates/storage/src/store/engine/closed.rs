@@ -3,19 +3,19 @@
 use super::merge::overlapping;
 use super::table::{Folder, Run};
 use super::verify::{find_list, verify_tree};
-use super::{list, store_error};
+use super::{EngineOptions, list, store_error};
 use crate::disk::FileDisk;
 use crate::store::{RowVisitor, StoreError, StoreView};
 use crate::verify::Audience;
 use bytes::Bytes;
+use flotilla_types::ByteSize;
 use lsm_tree::merge::{BoxedIterator, Merger};
 use lsm_tree::mvcc_stream::MvccStream;
 use lsm_tree::{InternalValue, Table, UserKey};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-const CACHE_BYTES: u64 = 4 << 20;
-const OPEN_FILES_MAX: usize = 256;
+const CACHE_BYTES: ByteSize = ByteSize(4 << 20);
 
 /// The rows of a store that no process writes to.
 #[derive(Default)]
@@ -33,7 +33,8 @@ impl ClosedStore {
         let list = if directory.exists() { find_list(directory)? } else { None };
         let Some(list) = list else { return Ok(ClosedStore::default()) };
         let listed = list::read(&FileDisk::read_only(directory), list)?;
-        let runs = Folder::new(directory, CACHE_BYTES, OPEN_FILES_MAX).open_all(listed)?;
+        let options = EngineOptions { cache_bytes: CACHE_BYTES, ..EngineOptions::default() };
+        let runs = Folder::new(directory, &options).open_all(listed)?;
         Ok(ClosedStore { directory: Some(directory.to_owned()), runs, journaled: BTreeMap::new() })
     }
 

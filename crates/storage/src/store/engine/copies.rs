@@ -84,7 +84,7 @@ impl Load {
             }
             Err(error) => Err(error),
         };
-        engine.rows.remove_range(&from, &to);
+        engine.forget_range(&from, &to);
         listed
     }
 }
@@ -158,7 +158,7 @@ impl Engine {
         let removed = droppable(&self.tables(), prefix, &claim);
         let dropped =
             self.change(Change { removed, added: Vec::new(), run: None, keeps_rows: false });
-        self.rows.remove_range(prefix, &prefix_end(prefix));
+        self.forget_range(prefix, &prefix_end(prefix));
         dropped
     }
 }

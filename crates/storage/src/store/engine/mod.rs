@@ -9,6 +9,7 @@
 //! | `tables`, `gaps`; `list` | the list of tables, which reads use; its file |
 //! | `merge`, `space`, `reserve` | the steps of [`StateStore::compact`], and the space for them |
 //! | `copies` | the rows of a replica as whole tables |
+//! | `lengths` | the lengths of plain strings, for the puts that replace them |
 //! | `closed`, `verify`, `fjall` | reading a store without changing it |
 
 mod closed;
@@ -17,6 +18,7 @@ mod error;
 mod fjall;
 pub mod fuzzing;
 mod gaps;
+mod lengths;
 mod list;
 mod merge;
 mod options;
@@ -38,6 +40,7 @@ use super::{
 use crate::disk::{Disk, DiskError, FileDisk, LostFile};
 use bytes::Bytes;
 use error::{disk_full, is_damage, store_error};
+use lengths::Lengths;
 use list::ListFile;
 use lsm_tree::{SeqNo, TableId};
 use merge::{LEVELS, Merges};
@@ -81,6 +84,7 @@ struct Engine {
     folder: Folder,
     options: EngineOptions,
     rows: RowCache,
+    lengths: Lengths,
     next_table: AtomicU64,
     checked_tables: AtomicUsize,
     #[cfg(test)]
@@ -99,8 +103,7 @@ impl EngineStore {
         let found = verify::find_list(directory)?;
         let listed =
             found.map_or(Ok(vec![Vec::new(); LEVELS]), |number| list::read(&disk, number))?;
-        let block_bytes = options.cache_bytes.0 - options.row_cache_bytes();
-        let folder = Folder::new(directory, block_bytes, options.open_tables_max);
+        let folder = Folder::new(directory, &options);
         let tables = Tables::new(folder.open_all(listed)?);
 
         // A killed process may have left a list that is not durable yet.
@@ -135,6 +138,7 @@ impl EngineStore {
             folder,
             options,
             rows: RowCache::new(options.row_cache_bytes()),
+            lengths: Lengths::new(options.length_bytes()),
             next_table: ids.last().map_or(0, |id| id + 1).into(),
             checked_tables: AtomicUsize::default(),
             #[cfg(test)]
@@ -185,6 +189,13 @@ impl Engine {
         Ok(())
     }
 
+    /// Must follow each change of the rows from `from` (inclusive) to `to` (exclusive) that is not
+    /// a write.
+    fn forget_range(&self, from: &[u8], to: &[u8]) {
+        self.rows.remove_range(from, to);
+        self.lengths.clear();
+    }
+
     fn delete_unused(&self) {
         // The files are deleted after the lock is released.
         let unused: Vec<_> =
@@ -225,6 +236,10 @@ impl StateStore for EngineStore {
         self.0.rows.find(key).map_or_else(|| self.0.tables().get(key), Ok)
     }
 
+    fn plain_length(&self, key: &[u8]) -> Option<u16> {
+        self.0.lengths.find(key)
+    }
+
     fn write(&self, mut batch: WriteBatch) -> Result<(), StoreError> {
         // The engine gives all rows of a write the same sequence number.
         batch.keep_last_of_each_key();
@@ -247,9 +262,13 @@ impl StateStore for EngineStore {
         output.number_base = *number;
         let written = rows
             .inspect(|row| keys.add(&row.key))
+            .inspect(|row| engine.lengths.note(row))
             .try_for_each(|row| output.add_new(row))
             .and_then(|()| engine.add_run(output.take()?));
         engine.rows.remove(&keys);
+        if written.is_err() {
+            engine.lengths.clear();
+        }
         written
     }
 
@@ -324,9 +343,10 @@ impl StateStore for EngineStore {
     }
 
     fn memory(&self) -> StoreMemory {
+        let Engine { rows, lengths, folder, .. } = &*self.0;
         StoreMemory {
             recent_bytes: 0,
-            cache_bytes: self.0.rows.bytes() + self.0.folder.blocks.size(),
+            cache_bytes: rows.bytes() + lengths.bytes() + folder.cache_bytes(),
             index_bytes: self.0.tables().totals.memory_bytes,
         }
     }

@@ -2,9 +2,13 @@
 
 use flotilla_types::{ByteSize, Feature};
 
+/// Writing a whole filter takes 8 bytes for each key of its table, which a small node lacks.
+const WHOLE_FILTERS_CACHE_BYTES_MIN: u64 = 64 << 20;
+
 #[derive(Clone, Copy, Debug)]
 pub struct EngineOptions {
-    /// A quarter is for single rows, the rest for blocks of tables.
+    /// A quarter is for single rows, and an eighth for lengths. In a large cache, another eighth
+    /// is for whole filters. The rest is for blocks of tables.
     pub cache_bytes: ByteSize,
     /// The size of compacted tables. Tables whose rows compress very well are smaller.
     pub table_bytes: ByteSize,
@@ -41,5 +45,17 @@ impl Default for EngineOptions {
 impl EngineOptions {
     pub(super) fn row_cache_bytes(&self) -> u64 {
         self.cache_bytes.0 / 4
+    }
+
+    pub(super) fn length_bytes(&self) -> u64 {
+        self.cache_bytes.0 / 8
+    }
+
+    pub(super) fn filter_bytes(&self) -> u64 {
+        if self.cache_bytes.0 >= WHOLE_FILTERS_CACHE_BYTES_MIN { self.cache_bytes.0 / 8 } else { 0 }
+    }
+
+    pub(super) fn block_cache_bytes(&self) -> u64 {
+        self.cache_bytes.0 - self.row_cache_bytes() - self.length_bytes() - self.filter_bytes()
     }
 }

@@ -83,15 +83,17 @@ impl<'a> Output<'a> {
         let Engine { folder, options, next_table, .. } = self.engine;
         let id = next_table.fetch_add(1, Relaxed);
         self.unfinished = Some(id);
-        let writer = Writer::new(folder.path.join(id.to_string()), id, 0)?
+        let mut writer = Writer::new(folder.path.join(id.to_string()), id, 0)?
             // The cache refuses large blocks, so each read would load a whole index again.
             .use_partitioned_index()
-            .use_partitioned_filter()
             .use_data_block_size(self.sizes.block_bytes)
             .use_data_block_compression(match options.compression {
                 Compression::None => CompressionType::None,
                 Compression::Lz4 => CompressionType::Lz4,
             });
+        if !self.sizes.has_whole_filter {
+            writer = writer.use_partitioned_filter();
+        }
         self.writer = Some(writer);
         Ok(())
     }

@@ -7,6 +7,10 @@
 //!
 //! **Tables.** The time and memory of a merge depend on the size before compression. So tables
 //! shrink if their rows compress very well.
+//!
+//! **Filters.** A get of an absent key asks one filter of each run, and finding the part of a
+//! filter is most of that work. So tables have whole filters while those of all keys fit into
+//! memory.
 
 use super::EngineOptions;
 use crate::disk::{Disk, FileDisk};
@@ -25,12 +29,15 @@ const INDEX_BYTES_MIN: u64 = 4 << 20;
 const INDEX_FIXED_BYTES: u64 = 256;
 /// The rows of a table should be at most this many times [`EngineOptions::table_bytes`].
 const EXPANSION_MAX: u64 = 2;
+/// The library's default.
+const FILTER_BITS_PER_KEY: u64 = 10;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Sizes {
     pub(super) block_bytes: u32,
     /// Before compression.
     pub(super) table_bytes: u64,
+    pub(super) has_whole_filter: bool,
 }
 
 /// Of one or more tables.
@@ -39,6 +46,7 @@ pub(super) struct Totals {
     /// Of the data blocks.
     pub(super) file_bytes: u64,
     pub(super) row_bytes: u64,
+    rows: u64,
     /// Outside the cache.
     pub(super) memory_bytes: u64,
     /// The top levels of the indexes, if all blocks had the smallest size.
@@ -55,6 +63,7 @@ impl Totals {
         Totals {
             file_bytes: table.metadata.file_size,
             row_bytes,
+            rows: table.metadata.item_count,
             memory_bytes: top_level + u64::from(filter + table.regions.metadata.size()),
             index_bytes: top_level.saturating_sub(INDEX_FIXED_BYTES) * small_blocks
                 / table.metadata.data_block_count.max(1),
@@ -67,9 +76,12 @@ impl Totals {
         let index_bytes_max = (self.row_bytes / INDEX_ROWS_PART).clamp(1, affordable);
         let growth = self.index_bytes.div_ceil(index_bytes_max).next_power_of_two();
         let expansion = (self.row_bytes / self.file_bytes.max(1)).clamp(1, EXPANSION_MAX);
+        let filter_bytes = self.rows * FILTER_BITS_PER_KEY / 8;
         Sizes {
             block_bytes: (BLOCK_BYTES_MIN * growth).min(BLOCK_BYTES_MAX) as u32,
             table_bytes: options.table_bytes.0 * expansion,
+            // The other half is for unfinished tables, and for replaced ones that views keep.
+            has_whole_filter: filter_bytes < options.filter_bytes() / 2,
         }
     }
 }
@@ -81,6 +93,7 @@ impl std::ops::Add for Totals {
         Totals {
             file_bytes: self.file_bytes + other.file_bytes,
             row_bytes: self.row_bytes + other.row_bytes,
+            rows: self.rows + other.rows,
             memory_bytes: self.memory_bytes + other.memory_bytes,
             index_bytes: self.index_bytes + other.index_bytes,
         }

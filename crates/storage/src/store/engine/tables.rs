@@ -12,7 +12,7 @@ use bytes::Bytes;
 use lsm_tree::merge::Merger;
 use lsm_tree::mvcc_stream::MvccStream;
 use lsm_tree::table::filter::standard_bloom;
-use lsm_tree::{InternalValue, SeqNo, UserKey};
+use lsm_tree::{InternalValue, UserKey};
 use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::ops::{Bound, ControlFlow};
@@ -186,9 +186,8 @@ pub(super) fn find_in(runs: &[Run], key: &[u8]) -> Result<Option<InternalValue>,
     for run in runs.iter().rev() {
         if let Some(table) = run.get(run.partition_point(|table| table.last_key() < key))
             && table.first_key() <= key
-            && let Some(row) = table
-                .get(key, SeqNo::MAX, hash)
-                .map_err(|error| store_error("reading a row", error))?
+            && let Some(row) =
+                table.find(key, hash).map_err(|error| store_error("reading a row", error))?
         {
             return Ok(Some(row));
         }

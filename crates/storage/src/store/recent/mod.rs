@@ -269,6 +269,13 @@ impl<S: StateStore> StateStore for RecentStore<S> {
         self.get_recent(key).map_or_else(|| self.engine.get_once(key), Ok)
     }
 
+    fn plain_length(&self, key: &[u8]) -> Option<u16> {
+        if let Some(row) = self.read().get(key) {
+            return layout::plain_length(row.value()?);
+        }
+        self.engine.plain_length(key)
+    }
+
     fn write(&self, batch: WriteBatch) -> Result<(), StoreError> {
         if self.engine.slows_writes() {
             let bytes_of = |row: &Row| row.key().len() + row.value().map_or(0, <[u8]>::len);

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::store::RecentStore;
-use crate::store::layout::prefix_end;
+use crate::store::layout::{CHECKSUM_BYTES, plain_length, prefix_end};
 
 type Rows = BTreeMap<Vec<u8>, Vec<u8>>;
 type Hook = Box<dyn FnMut() -> Result<(), StoreError> + Send>;
@@ -54,11 +54,14 @@ const OPTIONS: EngineOptions = with_tables(1 << 10);
 /// Scans order the versions of a key by their numbers, and gets by their runs.
 fn check(store: &impl StateStore, model: &Rows) {
     assert!(rows_of(&store.view().expect("a view")) == *model, "a scan differs");
-    for key in (0..REPLICAS * KEYS).map(|at| key_of(at / KEYS, at % KEYS)) {
+    for key in (0..REPLICAS * KEYS).map(|at| head_of(at / KEYS, at % KEYS)) {
         assert_eq!(
             store.get(&key).expect("no damage").as_deref(),
             model.get(&key[..]).map(Vec::as_slice)
         );
+        if let Some(length) = store.plain_length(&key) {
+            assert_eq!(model.get(&key[..]).and_then(|row| plain_length(row)), Some(length));
+        }
     }
 }
 
@@ -108,9 +111,11 @@ fn random_rows(
     for replica in replicas {
         let first = rng.below(KEYS) * rng.below(2);
         for number in (first..rng.between(first + 1, KEYS)).step_by(1 << rng.below(6)) {
-            let value = rng.next_u64().to_le_bytes().repeat(1 << rng.below(7));
+            let mut value = rng.next_u64().to_le_bytes().repeat(1 << rng.below(7));
+            // Half of the rows have the tag of a plain string.
+            value[CHECKSUM_BYTES] %= 2;
             rows.push(RowWrite {
-                key: key_of(replica, number),
+                key: head_of(replica, number),
                 value: (!rng.chance(deleted_in_four, 4)).then(|| value.into()),
             });
         }
@@ -159,7 +164,10 @@ fn run_history(seed: u64) {
     let directory = temporary();
     let (model, rng) = (Arc::<Mutex<Rows>>::default(), &mut Rng::new(seed));
     for _ in 0..4 {
-        let store = EngineStore::open(directory.path(), OPTIONS).expect("a whole store");
+        // With the larger cache, new tables have whole filters.
+        let cache_bytes = ByteSize(OPTIONS.cache_bytes.0 << (3 * rng.below(2)));
+        let options = EngineOptions { cache_bytes, ..OPTIONS };
+        let store = EngineStore::open(directory.path(), options).expect("a whole store");
         let is_merging = Arc::new(AtomicUsize::new(0));
         let shared = (store.clone(), Arc::clone(&model), Arc::clone(&is_merging));
         let mut own_rng = Rng::new(rng.next_u64());

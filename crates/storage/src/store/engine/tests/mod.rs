@@ -3,6 +3,8 @@
 
 mod backlog;
 mod faults;
+mod filters;
+mod lengths;
 mod reserve;
 mod size;
 
@@ -12,7 +14,7 @@ use super::merge::pacing::RUNS_URGENT;
 use super::merge::plan::RUNS_SLOW;
 use super::*;
 use crate::store::StoreView;
-use crate::store::layout::{GENERATION_PREFIX_BYTES, TABLE_DATA};
+use crate::store::layout::{GENERATION_PREFIX_BYTES, RowKind, TABLE_DATA};
 use flotilla_types::{ByteSize, Rng};
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -42,6 +44,11 @@ fn prefix_of(replica: u64) -> [u8; GENERATION_PREFIX_BYTES] {
 
 fn key_of(replica: u64, number: u64) -> Bytes {
     [&prefix_of(replica)[..], &number.to_be_bytes()].concat().into()
+}
+
+/// Like [`key_of`], with the kind of a row that can have a plain string.
+fn head_of(replica: u64, number: u64) -> Bytes {
+    key_of(replica, (RowKind::Key as u64) << 56 | number)
 }
 
 fn used_bytes(engine: &Engine) -> u64 {
