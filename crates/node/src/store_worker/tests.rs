@@ -32,7 +32,7 @@ struct Recording(SimulatedStore, Arc<Mutex<Rows>>);
 impl Prefetcher for Recording {
     fn get(&mut self, row: &[u8], lookahead: &mut Lookahead) -> Result<Option<Bytes>, StoreError> {
         let mut rows = self.1.lock().expect("no panic");
-        rows.listed.extend(lookahead);
+        rows.listed.extend(std::iter::from_fn(|| lookahead.next_cold(&self.0)));
         rows.read.insert(row.to_vec());
         self.0.get(row)
     }

@@ -124,7 +124,7 @@ impl<S: StateStore> PoolPrefetcher<S> {
 
     /// Reads the next rows that are not in memory, and waits for them.
     fn prefetch(&mut self, lookahead: &mut Lookahead) {
-        let cold = lookahead.filter(|row| self.store.get_cached(row).is_none());
+        let cold = std::iter::from_fn(|| lookahead.next_cold(&self.store));
         let mut rows: Vec<Vec<u8>> = cold.take(self.window_rows).collect();
         rows.sort_unstable();
         rows.dedup();

@@ -34,7 +34,8 @@ struct RandomPrefetcher<S> {
 
 impl<S: StateStore> Prefetcher for RandomPrefetcher<S> {
     fn get(&mut self, row: &[u8], lookahead: &mut Lookahead) -> Result<Option<Bytes>, StoreError> {
-        for later in lookahead.take(self.rng.below(8) as usize) {
+        let cold = std::iter::from_fn(|| lookahead.next_cold(&self.store));
+        for later in cold.take(self.rng.below(8) as usize) {
             if self.rng.chance(1, 2) {
                 let _ = self.store.get(&later);
             }
