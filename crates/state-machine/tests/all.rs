@@ -4,6 +4,7 @@
 mod check_rows;
 mod evictions;
 mod full_disk;
+mod plain_lengths;
 mod scrub;
 mod sessions;
 mod spaces;

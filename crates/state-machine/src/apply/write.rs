@@ -75,9 +75,7 @@ impl<S: StateStore> EntryApplier<'_, S> {
         first: Version,
         version: Version,
     ) -> Result<MutationResult, EntryError> {
-        let is_replaced = matches!(mutation.change, Change::Put { .. } | Change::Delete)
-            && mutation.condition.is_always();
-        let fate = if is_replaced { RowFate::Replaced } else { RowFate::MayStay };
+        let fate = RowFate::of(&mutation, self.loaded.state.clock);
         let mut old = self.find_for(&mutation.key, fate)?;
         self.effort.add(&mutation.key, rewritten_bytes(&mutation, old.as_ref()));
         let clock = self.loaded.state.clock;
