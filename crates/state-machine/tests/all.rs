@@ -5,6 +5,7 @@ mod check_rows;
 mod evictions;
 mod full_disk;
 mod packed_puts;
+mod plain_lengths;
 mod scrub;
 mod sessions;
 mod spaces;
