@@ -209,6 +209,12 @@ impl From<Space> for Spaces {
 }
 
 impl Filter {
+    /// Whether it is that of a backup or a migration. They need only the rows after each
+    /// transaction, so a history omits the interim states of amended strings.
+    pub fn is_of_copy(&self) -> bool {
+        *self == Filter::all(Spaces::All)
+    }
+
     /// All keys of these spaces, with their values.
     pub fn all(spaces: Spaces) -> Filter {
         Filter { spaces, ..Filter::default() }

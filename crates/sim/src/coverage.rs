@@ -90,6 +90,10 @@ flotilla_types::listed_enum! {
         Message,
         /// All replies of a pipeline were checked.
         Pipeline,
+        /// A transaction amended a string several times.
+        Amendment,
+        /// A commit patched a page.
+        PagePatch,
         /// `EXEC` noticed the change of a watched key.
         WatchedKey,
         /// A blocked client disconnected.

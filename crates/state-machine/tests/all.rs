@@ -1,6 +1,7 @@
 //! All integration tests of this crate, in one program: linking each file separately takes much
 //! longer.
 
+mod amendments;
 mod check_rows;
 mod evictions;
 mod full_disk;

@@ -14,7 +14,7 @@ use flotilla_state_machine::read::key::get_at;
 use flotilla_state_machine::{
     Applier, GroupApplied, GroupApply, MutationBatch, ReplicaState, SnapshotReader,
 };
-use flotilla_storage::store::layout::{CHECKSUM_BYTES, CHUNK_BYTES, GENERATION_PREFIX_BYTES};
+use flotilla_storage::store::layout::{self, CHECKSUM_BYTES, CHUNK_BYTES, GENERATION_PREFIX_BYTES};
 use flotilla_storage::store::{SimulatedStore, StateStore, StoreView};
 use flotilla_types::{
     Change, Check, Condition, Edit, Entry, EntryKind, Expected, FieldTimes, GroupId, Key, KeyHead,
@@ -25,6 +25,7 @@ use flotilla_types::{
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::ops::ControlFlow;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 const REPLICA: ReplicaKey = ReplicaKey { group: GroupId(3), replica: ReplicaId(7) };
 const HASH: Tag = Tag::of(ValueType::Hash);
@@ -33,7 +34,7 @@ const PAGES: Pages = Pages { id: 5, slot: Slot(258) };
 
 pub(crate) struct Shard {
     applier: Applier<SimulatedStore>,
-    clock: Timestamp,
+    pub(crate) clock: Timestamp,
 }
 
 impl Shard {
@@ -92,6 +93,13 @@ impl Shard {
             ControlFlow::Continue(())
         };
         self.applier.store().view().unwrap().scan(&[0], &[9], visit).unwrap();
+        rows
+    }
+
+    /// Without the state row.
+    pub(crate) fn data_rows(&self) -> Vec<(Vec<u8>, Vec<u8>)> {
+        let mut rows = self.rows();
+        rows.retain(|(key, _)| key[..] != layout::state_key(REPLICA)[..]);
         rows
     }
 
@@ -363,4 +371,22 @@ fn backlog_of_due_hashes_is_found_in_parts() {
         }
     }
     assert!(findings(&shard.rows()).is_empty());
+}
+
+#[test]
+fn digest_covers_the_checksum_of_a_page_from_level_6() {
+    let value = Bytes::from(vec![7; 100]);
+    let page = PAGES.key(1);
+    for (level, key, has_value) in [(5, &page, true), (6, &page, false), (6, &key(1), true)] {
+        let mut shard = Shard::new();
+        shard.apply(|batch| {
+            batch.set_format_level(level);
+            batch.push(&Mutation::put(key.clone(), value.clone()))
+        });
+        let (row_key, row) = shard.rows().into_iter().find(|row| row.1.ends_with(&value)).unwrap();
+        let covered = if has_value { &row[..] } else { &row[..CHECKSUM_BYTES] };
+        let entry = xxh3_64_with_seed([1u64, 1].map(u64::to_le_bytes).as_flattened(), 0);
+        let digested = [&row_key[GENERATION_PREFIX_BYTES..], covered].concat();
+        assert_eq!(shard.state().hash, xxh3_64_with_seed(&digested, entry), "level {level}");
+    }
 }

@@ -40,6 +40,10 @@ pub enum Edit {
     /// Like `Store`, with several ranges. If it keeps the value, watches see a new deadline. Needs
     /// `Feature::JoinedCalls`.
     Patch { tag: Tag, patch: Patch, lifetime: Lifetime },
+    /// Patches a string, and keeps its deadline. If its transaction has written that string before,
+    /// it costs only its own bytes: both share one buffer and one write of the rows. Needs
+    /// `Feature::Amendments`.
+    Amend(Patch),
 }
 
 /// The effect of [`Edit::Store`] on the deadline.
@@ -78,12 +82,13 @@ impl Edit {
                 *prefix as usize + middle.len() + *suffix as usize
             }
             Edit::Patch { patch, .. } => patch.length as usize,
+            Edit::Amend(patch) => patch.written_bytes(),
             Edit::SetDeadline { .. } | Edit::Detach | Edit::Touch => 0,
         }
     }
 }
 
-fn common_prefix(a: &[u8], b: &[u8]) -> usize {
+pub(crate) fn common_prefix(a: &[u8], b: &[u8]) -> usize {
     let blocks = a.as_chunks::<BLOCK_BYTES>().0.iter().zip(b.as_chunks::<BLOCK_BYTES>().0);
     let same = BLOCK_BYTES * blocks.take_while(|(a, b)| a == b).count();
     same + a[same..].iter().zip(&b[same..]).take_while(|(a, b)| a == b).count()

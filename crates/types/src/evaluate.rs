@@ -78,7 +78,10 @@ pub fn evaluate(
 fn requires_string(mutation: &Mutation) -> bool {
     mutation.condition.requires_string()
         || matches!(mutation.change, Change::Increment { .. })
-        || matches!(mutation.as_edit(), Some(Edit::AddFloat(_) | Edit::Splice { .. }))
+        || matches!(
+            mutation.as_edit(),
+            Some(Edit::AddFloat(_) | Edit::Splice { .. } | Edit::Amend(_))
+        )
 }
 
 impl KeyState<'_> {
@@ -143,6 +146,7 @@ impl KeyState<'_> {
             Edit::Patch { tag, patch, lifetime } => {
                 self.store(*tag, *lifetime, |old| patch.apply(old))
             }
+            Edit::Amend(patch) => self.store(Tag::STRING, Lifetime::Keep, |old| patch.apply(old)),
             Edit::Detach => self.delete(),
             Edit::Touch => (MutationResult::Deleted { deleted: false }, KeyUpdate::Keep),
             Edit::SetDeadline { ttl, rules } => {

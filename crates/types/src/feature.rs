@@ -106,6 +106,10 @@ pub enum Feature {
     ShardSetting,
     /// Entries raise the limits of a shard with many slots.
     LimitFactors,
+    /// A transaction amends a string that it has written, and its shard writes the rows once.
+    Amendments,
+    /// Commits patch pages, and the digest covers only the key and the checksum of a page.
+    CheapPages,
 }
 
 impl Feature {
@@ -163,7 +167,9 @@ impl Feature {
             Feature::SizedCopies
             | Feature::RoutedPops
             | Feature::ShardSetting
-            | Feature::LimitFactors => 6,
+            | Feature::LimitFactors
+            | Feature::Amendments
+            | Feature::CheapPages => 6,
         }
     }
 

@@ -5,7 +5,7 @@
 
 use crate::id::display_as;
 use crate::wire::{DecodeError, Reader, Write};
-use crate::{Condition, Edit, Key, Match, Timestamp, Ttl, Version};
+use crate::{Condition, Edit, Key, Match, Patch, Timestamp, Ttl, Version};
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::{BufMut, Bytes, BytesMut};
 use std::fmt;
@@ -132,6 +132,11 @@ impl Mutation {
         matches!(self.as_edit(), Some(Edit::Touch))
     }
 
+    /// The patch of an [`Edit::Amend`].
+    pub fn amendment(&self) -> Option<&Patch> {
+        if let Edit::Amend(patch) = self.as_edit()? { Some(patch) } else { None }
+    }
+
     /// Whether it copies the old value, however large that is.
     pub fn rewrites_value(&self) -> bool {
         let Change::Edit(edit) = &self.change else { return false };
@@ -142,7 +147,7 @@ impl Mutation {
     pub fn needs_old_value(&self) -> bool {
         match self.as_edit() {
             Some(Edit::Store { prefix, suffix, .. }) => *prefix > 0 || *suffix > 0,
-            Some(Edit::Patch { patch, .. }) => patch.kept > 0,
+            Some(Edit::Patch { patch, .. } | Edit::Amend(patch)) => patch.kept > 0,
             _ => self.rewrites_value(),
         }
     }
@@ -179,7 +184,7 @@ impl Mutation {
             Edit::Store { prefix, middle, suffix, .. } => {
                 Some(u64::from(*prefix) + middle.len() as u64 + u64::from(*suffix))
             }
-            Edit::Patch { patch, .. } => Some(patch.length.into()),
+            Edit::Patch { patch, .. } | Edit::Amend(patch) => Some(patch.length.into()),
             Edit::SetDeadline { .. } | Edit::Touch => old,
             Edit::Detach => None,
         }

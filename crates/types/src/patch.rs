@@ -1,10 +1,13 @@
 //! The changed ranges of a value whose other bytes stay in their places, such as a bitmap.
 
+use crate::edit::common_prefix;
 use borsh::{BorshDeserialize, BorshSerialize};
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 
 /// Ranges begin at multiples of this, so each is longer than its own header.
 const BLOCK_BYTES: usize = 16;
+/// The memory of a patch or a range, besides its bytes.
+const OVERHEAD_BYTES: usize = 32;
 /// Above any value.
 const LENGTH_MAX: u32 = 65 << 20;
 
@@ -28,10 +31,16 @@ impl Patch {
         let kept = old.len().min(new.len());
         let mut changed: Vec<std::ops::Range<usize>> = Vec::new();
         let mut bytes_left = bytes_max;
-        for (start, block) in (0..).step_by(BLOCK_BYTES).zip(new.chunks(BLOCK_BYTES)) {
-            let end = start + block.len();
+        let mut next = 0;
+        while next < new.len() {
+            let start = next;
+            let end = new.len().min(start + BLOCK_BYTES);
+            next = end;
+            let block = &new[start..end];
             let added = block.strip_prefix(&old[start.min(kept)..end.min(kept)]);
             if added.is_some_and(|added| added.iter().all(|byte| *byte == 0)) {
+                let rest = end.min(kept)..kept;
+                next += common_prefix(&old[rest.clone()], &new[rest]) / BLOCK_BYTES * BLOCK_BYTES;
                 continue;
             }
             bytes_left = bytes_left.checked_sub(block.len())?;
@@ -44,20 +53,58 @@ impl Patch {
         Some(Patch { kept: kept as u32, length: new.len() as u32, ranges: ranges.collect() })
     }
 
+    /// A copy that does not keep the new value in memory.
+    pub fn unshared(mut self) -> Patch {
+        for (_, bytes) in &mut self.ranges {
+            *bytes = Bytes::copy_from_slice(bytes);
+        }
+        self
+    }
+
+    /// The bytes of its ranges, and the zeros that it appends.
+    pub fn written_bytes(&self) -> usize {
+        self.range_bytes() + self.length.saturating_sub(self.kept) as usize
+    }
+
+    pub fn memory_bytes(&self) -> usize {
+        self.range_bytes() + (1 + self.ranges.len()) * OVERHEAD_BYTES
+    }
+
+    fn range_bytes(&self) -> usize {
+        self.ranges.iter().map(|(_, bytes)| bytes.len()).sum()
+    }
+
     pub fn keeps_value(&self) -> bool {
         self.ranges.is_empty() && self.kept == self.length
     }
 
+    /// Whether it can be applied to a value of this length.
+    pub fn fits(&self, old_bytes: usize) -> bool {
+        let is_inside =
+            |(offset, bytes): &(u32, Bytes)| *offset as usize + bytes.len() <= self.length as usize;
+        self.kept as usize <= old_bytes
+            && self.length <= LENGTH_MAX
+            && self.ranges.iter().all(is_inside)
+    }
+
     /// `None` if it was not made for such a value.
     pub(crate) fn apply(&self, old: &[u8]) -> Option<Bytes> {
-        let kept = old.get(..self.kept as usize).filter(|_| self.length <= LENGTH_MAX)?;
-        let mut value = Vec::with_capacity(self.length as usize);
-        value.extend_from_slice(kept);
+        if !self.fits(old.len()) {
+            return None;
+        }
+        let mut value = BytesMut::with_capacity(self.length as usize);
+        value.extend_from_slice(&old[..self.kept as usize]);
+        self.apply_in_place(&mut value);
+        Some(value.freeze())
+    }
+
+    /// It must [fit](Patch::fits) the value.
+    pub fn apply_in_place(&self, value: &mut BytesMut) {
+        value.truncate(self.kept as usize);
         value.resize(self.length as usize, 0);
         for (offset, bytes) in &self.ranges {
-            value.get_mut(*offset as usize..)?.get_mut(..bytes.len())?.copy_from_slice(bytes);
+            value[*offset as usize..][..bytes.len()].copy_from_slice(bytes);
         }
-        Some(value.into())
     }
 }
 
@@ -80,6 +127,9 @@ mod tests {
             }
             let new = Bytes::from(new);
             let patch = Patch::between(&old, &new, changes * BLOCK_BYTES).expect("few changes");
+            let mut buffer = BytesMut::from(&old[..]);
+            patch.apply_in_place(&mut buffer);
+            assert_eq!(buffer, new);
             assert_eq!(patch.apply(&old), Some(new));
         }
     }
@@ -88,6 +138,9 @@ mod tests {
     fn patch_keeps_its_bytes_and_needs_its_old_value() {
         let patch = Patch::between(b"ab", &"axc".into(), 3).expect("three bytes");
         assert_eq!(patch.apply(b"a"), None);
+        assert_eq!(Patch { length: 2, ..patch.clone() }.apply(b"ab"), None);
+        let bytes = b"\x08\x02\0\0\0\x03\0\0\0\x01\0\0\0\0\0\0\0\x03\0\0\0axc";
+        assert_eq!(borsh::to_vec(&Edit::Amend(patch.clone())).unwrap(), bytes);
         let edit = Edit::Patch { tag: Tag::STRING, patch, lifetime: Lifetime::Clear };
         let bytes = b"\x07\0\x02\0\0\0\x03\0\0\0\x01\0\0\0\0\0\0\0\x03\0\0\0axc\x01";
         assert_eq!(borsh::to_vec(&edit).unwrap(), bytes);

@@ -18,7 +18,7 @@ use crate::context::Timer;
 use crate::error_kind::LIMIT_OF;
 use crate::{CallLimits, CallReply, CallRequest, Context, LocalStore, Scripts, Source, Stop};
 use flotilla_api::redis::Value;
-use flotilla_types::{EventClasses, Instant, Key, Timestamp};
+use flotilla_types::{EventClasses, Feature, Instant, Key, Timestamp};
 use groups::{Groups, Load};
 use overlay::{Base, Overlay};
 use std::time::Duration;
@@ -85,13 +85,17 @@ pub struct Commits {
 
 impl<'a> Pass<'a> {
     pub fn new(environment: Environment<'a>) -> Pass<'a> {
+        let mut overlay = Overlay::default();
+        if Feature::Amendments.is_allowed_at(environment.format_level) {
+            overlay.amended_bytes_min = Some(environment.limits.page_bytes);
+        }
         Pass {
             environment,
             cpu_start: environment.local_store.cpu_time(),
             latest_end: None,
             memory_bytes_max: environment.limits.memory_bytes_max,
             runs: 0,
-            overlay: Overlay::default(),
+            overlay,
             groups: Groups::default(),
             keys: Vec::new(),
             bytes: 0,
@@ -220,7 +224,7 @@ impl<'a> Pass<'a> {
 
     pub fn finish(self) -> Commits {
         let environment = self.environment;
-        let Overlay { entries, messages, events, states, .. } = self.overlay;
+        let Overlay { entries, messages, events, states, amendments, .. } = self.overlay;
         let (positions, loads) = self.groups.finish();
         let empty = |load: &Load| Commit {
             bytes: load.bytes,
@@ -231,7 +235,12 @@ impl<'a> Pass<'a> {
             ..Commit::default()
         };
         let mut commits: Vec<Commit> = loads.iter().map(empty).collect();
-        let mut writer = Writer { environment, commits: &mut commits, positions: &positions };
+        let mut writer = Writer {
+            environment,
+            commits: &mut commits,
+            positions: &positions,
+            amendments: &amendments,
+        };
         for entry in entries.iter().filter(|entry| !entry.is_page) {
             writer.commit_of(entry).add_check(entry, environment.local_store);
         }

@@ -2,11 +2,15 @@
 //!
 //! The writes of the current command can be undone, and those of the current call. Each needs only
 //! one earlier state of a row, so a long script does not pile up copies.
+//!
+//! The commit writes the state of a row after each unit. If a unit changes little of a large
+//! string, its state is an *amendment* of the previous one. A state between two amendments drops
+//! its value, so a long pipeline does not pile up copies either.
 
 use crate::limits::{KEY_BYTES, MESSAGE_BYTES_MAX, check_bytes};
 use crate::{Event, Row, Stop};
 use bytes::Bytes;
-use flotilla_types::{Edit, EventClasses, Key, Lifetime, Version};
+use flotilla_types::{Edit, EventClasses, Key, Lifetime, Patch, Version};
 use std::collections::{BTreeMap, btree_map};
 use std::ops::Bound;
 
@@ -68,11 +72,21 @@ pub(super) struct Stamp {
     pub(super) keeps_value: bool,
     /// Whether its call has further units.
     is_joined: bool,
+    /// Its position in [`Overlay::amendments`]. It is set when the unit ends.
+    pub(super) amendment: Option<u32>,
+}
+
+/// Turns the previous state of a string into the next one.
+pub(super) struct Amendment {
+    pub(super) patch: Patch,
+    /// The memory of all patches since the last whole state.
+    chain_bytes: usize,
 }
 
 /// A row as a unit has left it. The commit writes each one, so that watches get it.
 pub(super) struct State {
     pub(super) id: EntryId,
+    /// Its value is empty if this state and the next one are amendments.
     pub(super) row: Option<Row>,
     pub(super) stamp: Stamp,
 }
@@ -117,6 +131,7 @@ struct Mark {
     events: usize,
     first_writes: usize,
     states: usize,
+    amendments: usize,
     internal_rows: usize,
     operations: usize,
     rewritten_bytes: usize,
@@ -129,6 +144,11 @@ pub(crate) struct Overlay {
     pub(super) events: Vec<(EntryId, UnitNumber, Event)>,
     /// Those that later units have replaced.
     pub(super) states: Vec<State>,
+    /// Those after this many were replaced by the current unit.
+    earlier_states: usize,
+    pub(super) amendments: Vec<Amendment>,
+    /// Only longer strings are amended. `None` if the format level does not allow it.
+    pub(super) amended_bytes_min: Option<usize>,
     /// The classes of the events that calls add.
     pub(crate) recorded: EventClasses,
     index: BTreeMap<Key, EntryId>,
@@ -274,7 +294,8 @@ impl Overlay {
         let undo = Undo { id, row, writer: entry.writer.replace(self.call), stamp: entry.stamp };
         let is_new_unit = undo.writer.is_none() || undo.stamp.unit != self.unit;
         let keeps_value = keeps_value && (is_new_unit || undo.stamp.keeps_value);
-        entry.stamp = Stamp { unit: self.unit, keeps_value, is_joined: self.is_joined };
+        entry.stamp =
+            Stamp { unit: self.unit, keeps_value, is_joined: self.is_joined, amendment: None };
         if undo.writer != entry.writer {
             self.usage.internal_rows += usize::from(entry.is_page);
             self.usage.operations += 1;
@@ -290,14 +311,52 @@ impl Overlay {
         self.later_writes.push(undo);
     }
 
-    /// Each state of a row fills the history of its shard with the whole value. So a call with
-    /// several may write only half of `new_bytes_max`, and its pipeline then joins fewer commands.
+    /// Each state that is not an amendment fills the history of its shard with the whole value. So
+    /// a call with several states may write only half of `new_bytes_max`, and its pipeline then
+    /// joins fewer commands.
     pub(crate) fn end_unit(&mut self, new_bytes_max: usize) -> Result<(), Stop> {
         self.unit += 1;
         if self.states.len() == self.call_start.states {
             return Ok(());
         }
+        for state in self.earlier_states..self.states.len() {
+            self.try_amend(state);
+        }
+        self.earlier_states = self.states.len();
         check_bytes("writes", self.usage.rewritten_bytes, new_bytes_max / 2)
+    }
+
+    /// Describes the current row of an entry as an amendment of its previous state, if it is one.
+    fn try_amend(&mut self, previous: usize) {
+        let State { id, row, stamp } = &mut self.states[previous];
+        let entry = &mut self.entries[*id];
+        let (Some(old), Some(new)) = (row, &entry.row) else { return };
+        let is_large = self.amended_bytes_min.is_some_and(|min| old.value.len() > min);
+        let is_edit = old.is_string()
+            && new.is_string()
+            && old.ttl == new.ttl
+            && old.value.len() <= new.value.len()
+            && !entry.stamp.keeps_value;
+        if !is_large || !is_edit || entry.key.space().is_internal() {
+            return;
+        }
+        let Some(patch) = Patch::between(&old.value, &new.value, old.value.len() / 4) else {
+            return;
+        };
+        // A watch applies the whole chain for each state. That must not cost more than a copy.
+        let earlier_bytes =
+            stamp.amendment.map_or(0, |at| self.amendments[at as usize].chain_bytes);
+        let chain_bytes = earlier_bytes + patch.memory_bytes();
+        if chain_bytes > new.value.len() {
+            return;
+        }
+        self.usage.rewritten_bytes += patch.memory_bytes();
+        if stamp.amendment.is_some() {
+            let dropped = std::mem::take(&mut old.value);
+            self.usage.rewritten_bytes -= dropped.len();
+        }
+        entry.stamp.amendment = Some(self.amendments.len() as u32);
+        self.amendments.push(Amendment { patch: patch.unshared(), chain_bytes });
     }
 
     pub(crate) fn note_returned(&mut self, id: EntryId) {
@@ -421,6 +480,7 @@ impl Overlay {
             events: self.events.len(),
             first_writes: self.first_writes.len(),
             states: self.states.len(),
+            amendments: self.amendments.len(),
             internal_rows: self.usage.internal_rows,
             operations: self.usage.operations,
             rewritten_bytes: self.usage.rewritten_bytes,
@@ -447,6 +507,8 @@ impl Overlay {
             self.entries[id].stamp = stamp;
         }
         self.states.truncate(mark.states);
+        self.earlier_states = self.earlier_states.min(mark.states);
+        self.amendments.truncate(mark.amendments);
         self.messages.truncate(mark.messages);
         self.events.truncate(mark.events);
         self.usage.internal_rows = mark.internal_rows;
@@ -473,11 +535,18 @@ impl Overlay {
     pub(super) fn keep_call(&mut self, signer: Option<u64>) {
         // Its client does not know of an expiry, so that must invalidate its cache too.
         let signer = signer.filter(|_| !self.usage.has_expired_fields);
+        let own_states = self.states.len();
         for undo in self.first_writes.drain(..) {
             let entry = &mut self.entries[undo.id];
             entry.signer = signer.filter(|_| undo.writer.is_none() || entry.signer == signer);
             if entry.keeps(&undo) {
                 self.states.push(State { id: undo.id, row: undo.row, stamp: undo.stamp });
+            }
+        }
+        // Otherwise, states of this call may be between those of earlier calls and the rows.
+        if own_states == self.call_start.states {
+            for state in own_states..self.states.len() {
+                self.try_amend(state);
             }
         }
         for id in self.touched.drain(..) {
@@ -492,6 +561,7 @@ impl Overlay {
         self.usage = Usage::default();
         self.unit += 1;
         self.loaded.clear();
+        self.earlier_states = self.states.len();
         self.keep_command();
         self.call_start = self.command_start;
     }

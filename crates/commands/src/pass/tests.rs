@@ -1,7 +1,7 @@
 use super::*;
 use crate::golden::show;
 use crate::{Caller, MemoryStore, NoReplicas, Note};
-use flotilla_types::{Edit, Lifetime, Pages, Rights, Rng, Stored, Ttl};
+use flotilla_types::{Edit, Lifetime, Mutation, Pages, Rights, Rng, Stored, Ttl};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -49,7 +49,7 @@ fn edits_of(store: &MemoryStore, texts: &[&str]) -> Vec<Option<Edit>> {
 }
 
 fn random_call(rng: &mut Rng) -> String {
-    const COMMANDS: [&str; 18] = [
+    const COMMANDS: [&str; 22] = [
         "RPUSH K V V V",
         "RPUSH K V V V V V V",
         "LPUSH K V",
@@ -64,6 +64,10 @@ fn random_call(rng: &mut Rng) -> String {
         "SET K V",
         "SET K V PX 30",
         "APPEND K VVVVV",
+        "SETRANGE K 300 V",
+        "SETBIT K N 1",
+        "SETBIT K N 1",
+        "SETBIT k0 N 1",
         "PEXPIRE K 50",
         "PERSIST K",
         "PEXPIREAT K 1",
@@ -73,6 +77,7 @@ fn random_call(rng: &mut Rng) -> String {
     let commands = (0..rng.between(1, 3)).map(|_| {
         let words = rng.pick(&COMMANDS).unwrap().split(' ').map(|word| match word {
             "K" | "L" => format!("k{}", rng.below(4)),
+            "N" => rng.below(5_000).to_string(),
             "V" | "VVVVV" => rng.next_u64().to_string().repeat(word.len()),
             word => word.to_owned(),
         });
@@ -137,6 +142,7 @@ fn calls_share_a_write_only_while_they_edit_one_collection() {
 #[test]
 fn joined_call_that_would_flood_the_history_is_refused() {
     let mut store = MemoryStore::default();
+    store.format_level = 5;
     store.run("SETRANGE a 2000000 x");
     let whole = request(&store, &["APPEND a x"; 40].join(";"));
     let joined = CallRequest { units: (0..40).collect(), ..whole.clone() };
@@ -144,6 +150,88 @@ fn joined_call_that_would_flood_the_history_is_refused() {
     assert!(joined.encode().starts_with(b"\x08\x28\0\0\0\0\0\0\0\x01\0\0\0"));
     assert!(matches!(store.call(&joined), CallReply::Refused(_)));
     assert!(matches!(store.call(&whole), CallReply::Done(_)));
+}
+
+/// Each command is a unit, as in a pipeline.
+fn joined(store: &MemoryStore, commands: impl Iterator<Item = String>) -> CallRequest {
+    let whole = request(store, &Vec::from_iter(commands).join(";"));
+    CallRequest { units: (0..whole.commands.len() as u32).collect(), ..whole }
+}
+
+fn amendments_in(commit: &Commit) -> usize {
+    commit.transaction.mutations().filter_map(Mutation::amendment).count()
+}
+
+#[test]
+fn joined_edits_of_a_large_string_keep_only_its_first_and_last_state() {
+    let mut store = MemoryStore::default();
+    store.run("SETRANGE a 1048575 x");
+    let call = joined(&store, (0..300).map(|number| format!("SETBIT a {} 1", number * 20_011)));
+    let commit = &run_pass(&store, &[call], 0).1.commits[0];
+    assert_eq!((commit.transaction.then.len(), amendments_in(commit)), (300, 299));
+    assert!(commit.bytes < (2 << 20) + (64 << 10), "{}", commit.bytes);
+    assert!(commit.transaction.data_bytes() < (1 << 20) + (64 << 10));
+    store.apply(commit.transaction.mutations());
+    assert_eq!(store.run("BITCOUNT a 0 -2"), Value::Integer(300));
+}
+
+#[test]
+fn joined_call_that_replaces_a_large_string_too_often_is_refused() {
+    let mut store = MemoryStore::default();
+    store.run("SETRANGE a 2000000 x");
+    let call = joined(&store, (0..40).map(|_| "BITOP NOT a a".to_owned()));
+    assert!(matches!(store.call(&call), CallReply::Refused(_)));
+}
+
+#[test]
+fn amendments_begin_at_level_6_and_stay_below_the_size_of_their_string() {
+    let mut store = MemoryStore::default();
+    store.run("SETRANGE a 7999 x");
+    let texts = Vec::from_iter((0..120).map(|number| format!("SETBIT a {number} 1")));
+    // Each takes 80 bytes, so the 102nd state is whole again.
+    for (level, expected) in [(5, 0), (6, 118)] {
+        store.format_level = level;
+        let pipeline = run_pass(&store, &[joined(&store, texts.iter().cloned())], 0).1;
+        let clients = commits_of(&store, &Vec::from_iter(texts.iter().map(String::as_str)));
+        assert_eq!(amendments_in(&pipeline.commits[0]), expected);
+        assert_eq!(amendments_in(&clients.commits[0]), expected);
+    }
+}
+
+#[test]
+fn refused_call_leaves_the_amendments_of_earlier_ones() {
+    let mut store = MemoryStore::default();
+    store.run("SETRANGE a 7999 x");
+    let bits = |bits: std::ops::Range<u32>| bits.map(|bit| format!("SETBIT a {bit} 1"));
+    let undone = joined(&store, bits(8..16).chain(["KEYS *".to_owned()]));
+    let calls = [joined(&store, bits(0..4)), undone, joined(&store, bits(4..8))];
+    let commits = run_pass(&store, &calls, 0).1.commits;
+    store.apply(commits[0].transaction.mutations());
+    assert_eq!(store.run("BITCOUNT a 0 0"), Value::Integer(8));
+    assert_eq!(store.run("BITCOUNT a 1 1"), Value::Integer(0));
+}
+
+#[test]
+fn pages_are_patched_from_level_6() {
+    let mut store = MemoryStore::default();
+    for hundred in 0..100 {
+        let members = (0..100).map(|one| format!(" {0} member{0}", 100 * hundred + one));
+        store.run(&format!("ZADD z{}", String::from_iter(members)));
+    }
+    let texts = Vec::from_iter((0..30).map(|at| format!("ZINCRBY z 777 member{}", at * 311)));
+    let texts = Vec::from_iter(texts.iter().map(String::as_str));
+    let mut page_bytes = Vec::new();
+    for level in [5, 6] {
+        store.format_level = level;
+        let commit = commits_of(&store, &texts).commits.remove(0);
+        let pages = Vec::from_iter(
+            commit.transaction.mutations().filter(|write| Pages::of_key(&write.key).is_some()),
+        );
+        let is_patch = |write: &&Mutation| matches!(write.as_edit(), Some(Edit::Patch { .. }));
+        assert_eq!(pages.iter().any(is_patch), level == 6);
+        page_bytes.push(pages.iter().map(|write| write.encoded_bytes()).sum::<usize>());
+    }
+    assert!(page_bytes[1] < page_bytes[0], "{page_bytes:?}");
 }
 
 #[test]

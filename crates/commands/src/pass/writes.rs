@@ -1,7 +1,7 @@
 //! Turns the rows of a pass into operations, unit by unit. So the history of a shard is the same
 //! as if each unit had its own commit, except that a page is written only once.
 
-use super::overlay::{Base, Entry, EntryId, State, UnitNumber};
+use super::overlay::{Amendment, Base, Entry, EntryId, State, UnitNumber};
 use super::{Commit, Environment};
 use crate::{Event, EventRecord, Row};
 use flotilla_types::{Change, ColdSort, Edit, Feature, Lifetime, Pages, Patch, planted_bug};
@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 
 /// Strings up to this size are written whole.
 const WHOLE_BYTES_MAX: usize = 128;
-/// A change within this many bytes is written as one range.
-const RANGE_BYTES_MAX: usize = 256;
+/// A change within this part of a page's size is written as one range.
+const RANGE_DIVISOR: usize = 8;
 
 /// The last unit that has left a head of each collection with pages, by group and id. Two groups
 /// can have the same id if one has read a stale head.
@@ -26,6 +26,7 @@ pub(super) struct Writer<'a> {
     pub(super) commits: &'a mut [Commit],
     /// See [`super::Commits::positions`].
     pub(super) positions: &'a [usize],
+    pub(super) amendments: &'a [Amendment],
 }
 
 /// The last state of an entry that has had an operation, and the position of that operation.
@@ -108,8 +109,11 @@ impl Writer<'_> {
         last: &mut LastWrite<'a>,
         heads: &Heads,
     ) {
-        let Environment { local_store, format_level, .. } = self.environment;
-        let may_patch = !entry.is_page && Feature::JoinedCalls.is_allowed_at(format_level);
+        let Environment { local_store, format_level, limits, .. } = self.environment;
+        let patches = if entry.is_page { Feature::CheapPages } else { Feature::JoinedCalls };
+        let may_patch = patches.is_allowed_at(format_level);
+        let range_bytes_max =
+            if may_patch { limits.page_bytes / RANGE_DIVISOR } else { usize::MAX };
         let is_only = last.is_none() && state.stamp.unit == entry.stamp.unit;
         let is_unread = last.is_none() && matches!(entry.base, Base::Unread);
         let mut old = last.map_or(entry.base.row(), |(state, _)| state.row.as_ref());
@@ -119,6 +123,9 @@ impl Writer<'_> {
             *last = Some((state, commit.transaction.then.len()));
             commit.push(&entry.key, change);
         };
+        if let Some(at) = state.stamp.amendment {
+            return push(edit(Edit::Amend(self.amendments[at as usize].patch.clone())));
+        }
         // Pages that another key takes over must get no garbage marker.
         if let Some(pages) = old.and_then(Row::pages)
             && state.row.as_ref().and_then(Row::pages) != Some(pages)
@@ -137,7 +144,7 @@ impl Writer<'_> {
                 let patch = Patch::keeping(&new.value);
                 push(edit(Edit::Patch { tag: new.tag, patch, lifetime: new.lifetime() }))
             }
-            Some(new) => push(change(old, new, may_patch)),
+            Some(new) => push(change(old, new, range_bytes_max)),
             None if old.is_some() || is_unread => push(Change::Delete),
             None => {}
         }
@@ -158,7 +165,8 @@ fn take_records(open: &mut OpenEvents, unit: &[State], entries: &[Entry]) -> Vec
     taken.into_iter().map(record).collect()
 }
 
-fn change(old: Option<&Row>, new: &Row, may_patch: bool) -> Change {
+/// A change that spans more than `range_bytes_max` may become a patch.
+fn change(old: Option<&Row>, new: &Row, range_bytes_max: usize) -> Change {
     let lifetime = match new.ttl {
         Some(_) if old.is_some_and(|old| old.ttl == new.ttl) => Lifetime::Keep,
         _ => new.lifetime(),
@@ -166,10 +174,9 @@ fn change(old: Option<&Row>, new: &Row, may_patch: bool) -> Change {
     let old_value = old.map_or(&[][..], |old| &old.value);
     let store = Edit::store(new.tag, old_value, &new.value, lifetime);
     // The limit of a database finds the size of a moved collection in its whole head.
-    if may_patch
+    if let Edit::Store { middle, .. } = &store
+        && middle.len() > range_bytes_max
         && old.and_then(Row::pages) == new.pages()
-        && let Edit::Store { middle, .. } = &store
-        && middle.len() > RANGE_BYTES_MAX
         && let Some(patch) = Patch::between(old_value, &new.value, middle.len() / 2)
     {
         return edit(Edit::Patch { tag: new.tag, patch, lifetime });

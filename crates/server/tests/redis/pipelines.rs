@@ -1,6 +1,7 @@
 //! Mixed pipelines: their replies, events and steps.
 
 use super::{Client, start_with};
+use crate::feeds::Events;
 use crate::servers::on_one_thread;
 
 #[test]
@@ -41,7 +42,7 @@ fn multi_of_a_refused_group_stays_whole() {
         let mut client = Client::open(address).await;
         client.pipeline("SETRANGE {a}large 8000000 x").await;
         let small = "MULTI; INCR a; INCR {a}b; EXEC";
-        let too_large = format!("MULTI; INCR a; {}EXEC", "APPEND {a}large x; ".repeat(60));
+        let too_large = format!("MULTI; INCR a; {}EXEC", "EXPIRE {a}large 9999; ".repeat(60));
         let replies = client.pipeline(&format!("{small}; {too_large}; {small}")).await;
         assert_eq!(replies.matches("ERR").count(), 1, "{replies}");
         assert!(client.pipeline("GET a").await.contains('2'));
@@ -219,6 +220,31 @@ fn reads_and_deletes_find_nothing_under_an_impossible_name() {
                       DEL ? k s -> :2
                       DBSIZE -> :0";
         Client::open(address).await.expect(&script.replace('?', &"x".repeat(5_000))).await;
+        server.stop().await;
+    });
+}
+
+#[test]
+fn edits_of_a_large_string_share_a_commit_and_a_watch_gets_each() {
+    on_one_thread(async |directory| {
+        let (server, address) = start_with(directory.path(), |_| {}).await;
+        let mut client = Client::open(address).await;
+        let mut value = "@".repeat(1 << 20);
+        server.put("bits", &value).await;
+        let mut events = Events::open(&server, "key=bits", None).await;
+        // The last bit turns an `@` into an `A`.
+        let places = (0..100).map(|number| number * 10_007);
+        let commands =
+            Vec::from_iter(places.clone().map(|at| format!("SETBIT bits {} 1", 8 * at + 7)));
+        let before = server.metric("flotilla_transactions_total").await;
+        assert_eq!(client.pipeline(&commands.join("; ")).await, [":0"; 100].join("; "));
+        assert_eq!(server.metric("flotilla_transactions_total").await - before, 1);
+        for at in places {
+            value.replace_range(at..=at, "A");
+            let event = events.next().await;
+            let expected = format!("put {{\"key\":\"bits\",\"value\":\"{value}\"");
+            assert!(event.starts_with(&expected), "the state after byte {at}");
+        }
         server.stop().await;
     });
 }

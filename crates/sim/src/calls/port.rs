@@ -5,6 +5,7 @@
 
 use super::Calls;
 use super::clients::pipelines;
+use crate::coverage::Capability;
 use crate::machine::network::HostNumber;
 use crate::reactor::{Output, Promise, Reactor};
 use bytes::Bytes;
@@ -19,8 +20,8 @@ use flotilla_protocol::sentinel::Observation;
 use flotilla_protocol::terms::PackedTerms;
 use flotilla_redis::sentinel::SentinelNode;
 use flotilla_types::{
-    ClusterId, EventClasses, Feature, GroupId, IdSet, Instant, Key, NodeId, PlantedFault, Purpose,
-    Rng, ShardId, Slots, Stored, Timestamp, Transaction,
+    ClusterId, Edit, EventClasses, Feature, GroupId, IdSet, Instant, Key, Mutation, NodeId, Pages,
+    PlantedFault, Purpose, Rng, ShardId, Slots, Stored, Timestamp, Transaction,
 };
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -161,6 +162,10 @@ fn is_batch_of_pipeline(request: &Request) -> bool {
     first_key.is_some_and(|key| key.as_bytes().starts_with(pipelines::PREFIX.as_bytes()))
 }
 
+fn is_page_patch(write: &Mutation) -> bool {
+    matches!(write.as_edit(), Some(Edit::Patch { .. })) && Pages::of_key(&write.key).is_some()
+}
+
 fn has_several_commands(call: &Bytes) -> bool {
     CallRequest::decode(call.clone()).is_ok_and(|call| call.commands.len() > 1)
 }
@@ -185,6 +190,9 @@ impl Gateway for Port {
     fn send(&self, request: Request, terms: PackedTerms, timeout: Duration) -> Pending<Reply> {
         if let Some(sweep) = request.transaction().filter(|transaction| is_sweep(transaction)) {
             self.calls.sweeps.borrow_mut().push(sweep.clone());
+        }
+        if request.mutations().any(is_page_patch) {
+            self.calls.note_use(Capability::PagePatch);
         }
         if request.call().is_some() && self.calls.has_full_executors.get() {
             return Box::pin(ready(Reply::Failed(Failure::executor_is_full())));

@@ -120,6 +120,9 @@ impl World {
                 if expanded.kind == ChangeKind::Evict {
                     self.coverage.capability(Capability::Eviction, self.now);
                 }
+                if change.is_interim() {
+                    self.coverage.capability(Capability::Amendment, self.now);
+                }
                 if !self.feeds.truth.borrow_mut().add(change.position, &expanded, self.now) {
                     self.fail(
                         super::WATCH,

@@ -1,13 +1,19 @@
 //! Records the changes of keys for watches. They are copied into runs, so that they cost few
 //! allocations and keep no entry alive.
+//!
+//! A write of a string and its amendments in the same transaction form a *chain*. Only its first
+//! state is recorded whole. The others are patches, and become values only when a reader needs
+//! them. A chain stays within one run, because histories drop their runs one by one.
 
 use super::write::Write;
 use crate::format::entry::ENTRY_BYTES_MAX;
-use bytes::{Buf, BufMut, Bytes};
+use borsh::{BorshDeserialize, BorshSerialize};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 use flotilla_protocol::watch::{ChangeKind, KeyChange, Position};
-use flotilla_types::{Key, Space, Stored, Tag, Timestamp, ValueType, Version};
+use flotilla_types::{Key, Patch, Space, Stored, Tag, Timestamp, ValueType, Version};
+use std::collections::BTreeMap;
 
-/// A longer run ends after its current change.
+/// A longer run ends after its current change, or after its open chains.
 const RUN_BYTES: usize = 32 << 10;
 /// The range of the limit for the changes of one job.
 const JOB_BYTES_MIN: usize = 2 * ENTRY_BYTES_MAX;
@@ -20,6 +26,34 @@ const KINDS: [ChangeKind; 6] = [
     ChangeKind::Expire,
     ChangeKind::Evict,
 ];
+
+const FORMS: [Form; 3] = [Form::Whole, Form::InterimPatch, Form::LastPatch];
+/// The first byte of a change has its kind, and its form in the high half.
+const FORM_SHIFT: u8 = 4;
+
+/// How the value of a change is recorded. A patch is an encoded [`Chain`] and [`Patch`].
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Form {
+    Whole,
+    InterimPatch,
+    LastPatch,
+}
+
+/// The place of a write in a chain. By default, it is in none.
+#[derive(Default)]
+pub(crate) struct Link {
+    /// From the previous state. The first state has none.
+    pub(crate) patch: Option<Patch>,
+    /// Whether another state follows.
+    pub(crate) is_amended: bool,
+}
+
+/// The states of a chain so far, as the offsets of their fields in the run.
+#[derive(Clone, Copy, Debug, BorshSerialize, BorshDeserialize)]
+struct Chain {
+    whole: u32,
+    last_patch: Option<u32>,
+}
 
 /// Consecutive changes of one shard.
 #[derive(Clone, Debug)]
@@ -37,6 +71,7 @@ pub struct RecordedChange<'a> {
     version: Version,
     tag: Tag,
     deadline: Option<Timestamp>,
+    form: Form,
     value: &'a [u8],
 }
 
@@ -45,6 +80,8 @@ pub(crate) struct Recorder {
     runs: Vec<ChangeRun>,
     open: Vec<u8>,
     last: Position,
+    /// Those that have a further state.
+    chains: BTreeMap<Key, Chain>,
     pub(crate) has_gap: bool,
     /// The bytes that the current job may still record.
     space: usize,
@@ -71,6 +108,7 @@ impl Recorder {
             version,
             tag: if has_lost_fields { Tag::of(ValueType::Hash) } else { Tag::STRING },
             deadline: None,
+            form: Form::Whole,
             value: &[],
         };
         let Some(Stored { head, value }) = &write.after else {
@@ -93,8 +131,45 @@ impl Recorder {
             version: head.version,
             tag: head.tag,
             deadline: head.deadline,
+            form: Form::Whole,
             value,
         });
+    }
+
+    pub(super) fn note_link(&mut self, write: &Write, link: &Link, position: Position) {
+        let Stored { head, value } = write.after.as_ref().expect("a chain has no removal");
+        let Some(patch) = &link.patch else {
+            self.chains.insert(write.key.clone(), Chain { whole: 0, last_patch: None });
+            self.note_write(write, position);
+            let whole = self.offset_of_last_field(value);
+            self.chains.insert(write.key.clone(), Chain { whole, last_patch: None });
+            return;
+        };
+        let chain = self.chains[&write.key];
+        if !link.is_amended {
+            self.chains.remove(&write.key);
+        }
+        let field = borsh::to_vec(&(chain, patch)).expect("lengths are below 4 GiB");
+        self.push(&RecordedChange {
+            position,
+            space: write.key.space(),
+            key: write.key.as_bytes(),
+            kind: write.kind,
+            version: head.version,
+            tag: head.tag,
+            deadline: head.deadline,
+            form: if link.is_amended { Form::InterimPatch } else { Form::LastPatch },
+            value: &field,
+        });
+        if link.is_amended {
+            let last_patch = Some(self.offset_of_last_field(&field));
+            self.chains.insert(write.key.clone(), Chain { last_patch, ..chain });
+        }
+    }
+
+    /// After a gap, the result is wrong, but no run is used.
+    fn offset_of_last_field(&self, field: &[u8]) -> u32 {
+        self.open.len().saturating_sub(size_of::<u32>() + field.len()) as u32
     }
 
     fn push(&mut self, change: &RecordedChange) {
@@ -102,7 +177,8 @@ impl Recorder {
         if self.has_gap {
             return;
         }
-        self.open.put_slice(&[change.kind as u8, change.space.number(), change.tag.encode()]);
+        let first = change.kind as u8 | (change.form as u8) << FORM_SHIFT;
+        self.open.put_slice(&[first, change.space.number(), change.tag.encode()]);
         self.open.put_u64_le(change.position.0);
         self.open.put_u64_le(change.version.0);
         self.open.put_u64_le(change.deadline.map_or(0, |deadline| deadline.0));
@@ -111,7 +187,7 @@ impl Recorder {
             self.open.put_slice(bytes);
         }
         self.last = change.position;
-        if self.open.len() >= RUN_BYTES {
+        if self.open.len() >= RUN_BYTES && self.chains.is_empty() {
             self.end_run();
         }
     }
@@ -132,9 +208,18 @@ impl Recorder {
         if !self.open.is_empty() {
             self.end_run();
         }
+        // A replica can stop within a chain.
+        self.chains.clear();
         let runs = std::mem::take(&mut self.runs);
         let has_gap = std::mem::take(&mut self.has_gap);
         if has_gap { None } else { Some(runs) }
+    }
+}
+
+impl RecordedChange<'_> {
+    /// Whether it is an update that its own transaction has replaced with another one.
+    pub fn is_interim(&self) -> bool {
+        self.form == Form::InterimPatch
     }
 }
 
@@ -146,7 +231,9 @@ impl ChangeRun {
     pub fn changes(&self) -> impl Iterator<Item = RecordedChange<'_>> {
         let mut rest = &self.bytes[..];
         std::iter::from_fn(move || {
-            let kind = KINDS[usize::from(*rest.split_off_first()?)];
+            let first = usize::from(*rest.split_off_first()?);
+            let kind = KINDS[first % (1 << FORM_SHIFT)];
+            let form = FORMS[first >> FORM_SHIFT];
             let space = Space::decode(rest.get_u8()).ok()?;
             let tag = Tag::decode(rest.get_u8()).ok()?;
             let position = Position(rest.get_u64_le());
@@ -157,15 +244,16 @@ impl ChangeRun {
             };
             let key = split_field(&mut rest)?;
             let value = split_field(&mut rest)?;
-            Some(RecordedChange { position, space, key, kind, version, tag, deadline, value })
+            Some(RecordedChange { position, space, key, kind, version, tag, deadline, form, value })
         })
     }
 
-    /// Large values are shared among all watchers. Small ones must not keep their run alive.
+    /// Large whole values are shared among all watchers. Small ones must not keep their run alive.
     pub fn expand(&self, change: &RecordedChange, keys_only: bool) -> KeyChange {
         let key = Key::in_space(change.space, change.key.to_vec()).expect("it was a key before");
         let value = match change.value {
             _ if keys_only => Bytes::new(),
+            field if change.form != Form::Whole => self.rebuild(field),
             value if 2 * value.len() > self.bytes.len() => self.bytes.slice_ref(value),
             value => Bytes::copy_from_slice(value),
         };
@@ -177,6 +265,26 @@ impl ChangeRun {
             deadline: change.deadline,
             value,
         }
+    }
+
+    /// The value after the patch in this field.
+    fn rebuild<'a>(&'a self, mut field: &'a [u8]) -> Bytes {
+        let field_at = |offset: u32| {
+            split_field(&mut &self.bytes[offset as usize..]).expect("a chain is within its run")
+        };
+        let mut patches = Vec::new();
+        let whole = loop {
+            let (chain, patch): (Chain, Patch) = borsh::from_slice(field).expect("it was encoded");
+            patches.push(patch);
+            let Some(offset) = chain.last_patch else { break field_at(chain.whole) };
+            field = field_at(offset);
+        };
+        let mut value = BytesMut::with_capacity(whole.len().max(patches[0].length as usize));
+        value.extend_from_slice(whole);
+        for patch in patches.iter().rev() {
+            patch.apply_in_place(&mut value);
+        }
+        value.freeze()
     }
 }
 

@@ -93,6 +93,7 @@ impl<S: StateStore> EntryApplier<'_, S> {
         self.loaded.advance_clock(mutations.clock());
         self.loaded.limit_factor = mutations.limit_factor();
         self.loaded.removals.set_limit_factor(mutations.limit_factor());
+        self.writer.digests_page_checksums = mutations.digests_page_checksums();
         self.sweep_records();
         if mutations.notes_removals() {
             self.loaded.removals.enable(self.loaded.state.version);

@@ -75,6 +75,7 @@ impl<S: StateStore> EntryApplier<'_, S> {
         let counters_before = self.loaded.counters();
         let keeps_digest_paused = converted::keeps_digest_paused(self.loaded.state.hash, &entry);
         self.loaded.state.hash = chain_entry(self.loaded.state.hash, index, term);
+        self.writer.digests_page_checksums = false;
         match self.apply_content(entry, group, result) {
             Ok(()) => self.loaded.end_entry(),
             Err(EntryError::Stop(reason)) => {

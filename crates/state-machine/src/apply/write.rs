@@ -3,6 +3,7 @@
 //! An earlier mutation of the same job may have changed the key. Such changes are in the overlay,
 //! all others in the store.
 
+use super::changes::Link;
 use super::entry_applier::EntryApplier;
 use super::row_reader::RowFate;
 use super::{EntryError, LoadedReplica, StopReason};
@@ -125,6 +126,20 @@ impl<S: StateStore> EntryApplier<'_, S> {
             self.loaded.removals.note(&write.key, version);
         }
         self.write_rows(write.key, write.before, write.after)
+    }
+
+    /// Like [`EntryApplier::write`]. Only the last state of a chain gets rows.
+    pub(crate) fn write_in_chain(&mut self, write: Write, link: Link) -> Result<(), EntryError> {
+        if let Some(pages) = write.garbage {
+            self.write_marker(pages, write.key.slot())?;
+        }
+        self.loaded.reserve_versions(1);
+        self.writer.changes.note_link(&write, &link, Position::of(self.loaded.state.version));
+        if link.is_amended {
+            return Ok(());
+        }
+        let before_chain = self.find(&write.key)?.map(|stored| stored.head);
+        self.write_rows(write.key, before_chain, write.after)
     }
 
     /// Notes a key that one commit has created and removed.

@@ -23,6 +23,8 @@ const FORMAT_WITH_REMOVALS: u8 = 2;
 const FORMAT_WITH_PARTIAL_RESULTS: u8 = 3;
 /// The same, and a [`LimitFactor`] above one follows the header.
 const FORMAT_WITH_LIMIT_FACTOR: u8 = 4;
+/// The same with any factor, and the digest covers only the key and the checksum of a page.
+const FORMAT_WITH_PAGE_CHECKSUMS: u8 = 5;
 const HEADER_BYTES: usize = 9;
 /// Begins a step. No mutation begins with it.
 const STEP: u8 = 7;
@@ -142,11 +144,10 @@ impl MutationBatch {
 
     fn begin(&mut self, bytes: usize) {
         if self.bytes.is_empty() {
-            let has_factor = self.limit_factor != LimitFactor::ONE
-                && Feature::LimitFactors.is_allowed_at(self.format_level);
+            let has_factor = Feature::LimitFactors.is_allowed_at(self.format_level);
             self.bytes.reserve(HEADER_BYTES + usize::from(has_factor) + bytes);
             self.bytes.write_u8(match self.format_level {
-                _ if has_factor => FORMAT_WITH_LIMIT_FACTOR,
+                level if Feature::CheapPages.is_allowed_at(level) => FORMAT_WITH_PAGE_CHECKSUMS,
                 level if Feature::PartialResults.is_allowed_at(level) => {
                     FORMAT_WITH_PARTIAL_RESULTS
                 }
@@ -167,9 +168,9 @@ impl Mutations {
     pub fn decode(data: Bytes) -> Result<Mutations, DecodeError> {
         let mut reader = Reader::new(data);
         match reader.u8("entry format")? {
-            format @ FORMAT..=FORMAT_WITH_LIMIT_FACTOR => {
+            format @ FORMAT..=FORMAT_WITH_PAGE_CHECKSUMS => {
                 let clock = Timestamp(reader.u64("entry clock")?);
-                let byte = if format == FORMAT_WITH_LIMIT_FACTOR {
+                let byte = if format >= FORMAT_WITH_LIMIT_FACTOR {
                     reader.u8("limit factor")?
                 } else {
                     1
@@ -220,6 +221,10 @@ impl Mutations {
         self.format >= FORMAT_WITH_PARTIAL_RESULTS
     }
 
+    pub fn digests_page_checksums(&self) -> bool {
+        self.format >= FORMAT_WITH_PAGE_CHECKSUMS
+    }
+
     /// Returns `None` after the last item. Fails if a newer version wrote the item.
     pub fn next_item(&mut self) -> Result<Option<Item>, DecodeError> {
         if self.reader.remaining() == 0 {
@@ -257,11 +262,11 @@ mod tests {
     }
 
     #[test]
-    fn only_a_wide_shard_at_level_6_names_its_limit_factor() {
+    fn entries_name_their_limit_factor_from_level_6() {
         let wide = LimitFactor::of(flotilla_types::Slots::ALL);
         for (level, factor, bytes, applied) in [
-            (6, wide, &b"\x04\x2a\0\0\0\0\0\0\0\x06"[..], wide),
-            (6, LimitFactor::ONE, b"\x03\x2a\0\0\0\0\0\0\0", LimitFactor::ONE),
+            (6, wide, &b"\x05\x2a\0\0\0\0\0\0\0\x06"[..], wide),
+            (6, LimitFactor::ONE, b"\x05\x2a\0\0\0\0\0\0\0\x01", LimitFactor::ONE),
             (5, wide, b"\x03\x2a\0\0\0\0\0\0\0", LimitFactor::ONE),
         ] {
             let mut batch = MutationBatch::default();
@@ -271,6 +276,8 @@ mod tests {
             assert_eq!(entry, bytes);
             assert_eq!(Mutations::decode(entry).unwrap().limit_factor(), applied);
         }
+        let earlier = Mutations::decode(Bytes::from_static(b"\x04\x2a\0\0\0\0\0\0\0\x06")).unwrap();
+        assert_eq!((earlier.limit_factor(), earlier.digests_page_checksums()), (wide, false));
         assert!(Mutations::decode(Bytes::from_static(b"\x04\x2a\0\0\0\0\0\0\0\0")).is_err());
     }
 
@@ -308,8 +315,8 @@ mod tests {
         assert_eq!(batch.finish(Timestamp(42)), &data[..]);
         assert_eq!(read(Bytes::from_static(data)), Ok((Timestamp(42), expected)));
         assert_eq!(
-            read(Bytes::from_static(b"\x05\0\0\0\0\0\0\0\0")),
-            Err(DecodeError::Invalid("entry format", 5))
+            read(Bytes::from_static(b"\x06\0\0\0\0\0\0\0\0")),
+            Err(DecodeError::Invalid("entry format", 6))
         );
     }
 

@@ -2,7 +2,8 @@
 //!
 //! The digest covers relative keys and values. They are the same on all replicas, unlike the
 //! prefix, which contains the replica's id. Each row write updates the digest, so it does not
-//! depend on how entries are combined into jobs.
+//! depend on how entries are combined into jobs. Pages are most of the bytes that collections
+//! write, so their checksum stands for their value.
 
 use super::state::ReplicaState;
 use crate::apply::changes::Recorder;
@@ -12,7 +13,9 @@ use flotilla_storage::store::layout::{
 };
 use flotilla_storage::store::{RowBuilder, StoreError, WriteBatch};
 use flotilla_types::wire::Write;
-use flotilla_types::{FieldTimes, Key, KeyHead, ReplicaKey, Space, Tag, Timestamp, Version};
+use flotilla_types::{
+    FieldTimes, Key, KeyHead, Purpose, ReplicaKey, Space, Tag, Timestamp, Version,
+};
 use std::borrow::Cow;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -33,8 +36,17 @@ const DEADLINE_BYTES: usize = 8;
 #[derive(Debug, Default)]
 pub(crate) struct RowWriter {
     pub(crate) changes: Recorder,
+    /// Set by the format of the current entry.
+    pub(crate) digests_page_checksums: bool,
     builder: RowBuilder,
     pub(crate) batch: WriteBatch,
+}
+
+/// The part of a row that the digest covers.
+#[derive(Clone, Copy)]
+enum Digested {
+    Row,
+    KeyAndChecksum,
 }
 
 /// Returns the head and the inline value.
@@ -130,6 +142,19 @@ impl RowWriter {
         value: &[&[u8]],
         hash: u64,
     ) -> u64 {
+        self.put_digested(prefix, kind, rest, value, Digested::Row, hash)
+    }
+
+    #[inline]
+    fn put_digested(
+        &mut self,
+        prefix: &[u8; GENERATION_PREFIX_BYTES],
+        kind: RowKind,
+        rest: &[u8],
+        value: &[&[u8]],
+        digested: Digested,
+        hash: u64,
+    ) -> u64 {
         let key_bytes = GENERATION_PREFIX_BYTES + 1 + rest.len();
         let out = self.begin_row(prefix, kind, rest);
         out.write_u32(0);
@@ -138,7 +163,11 @@ impl RowWriter {
         }
         let relative = &mut self.builder.content()[GENERATION_PREFIX_BYTES..];
         set_checksum(relative, 1 + rest.len());
-        let hash = xxh3_64_with_seed(relative, hash);
+        let end = match digested {
+            Digested::Row => relative.len(),
+            Digested::KeyAndChecksum => 1 + rest.len() + CHECKSUM_BYTES,
+        };
+        let hash = xxh3_64_with_seed(&relative[..end], hash);
         self.builder.put(key_bytes, &mut self.batch);
         hash
     }
@@ -193,7 +222,14 @@ impl RowWriter {
             end += DEADLINE_BYTES;
         }
         if head.chunks == 0 {
-            hash = self.put_row(prefix, kind, &name_of(key), &[&header[..end], value], hash);
+            let is_page = key.internal_name(Purpose::Page).is_some();
+            let digested = if is_page && self.digests_page_checksums {
+                Digested::KeyAndChecksum
+            } else {
+                Digested::Row
+            };
+            let row = [&header[..end], value];
+            hash = self.put_digested(prefix, kind, &name_of(key), &row, digested, hash);
         } else {
             header[end..][..4].copy_from_slice(&head.value_bytes.to_le_bytes());
             header[end + 4..][..4].copy_from_slice(&head.chunks.to_le_bytes());

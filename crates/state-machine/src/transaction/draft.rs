@@ -1,13 +1,17 @@
 //! Runs the checks and operations of a transaction without writing. Reads, votes and commits all
 //! use this, so they agree.
 
+use crate::apply::changes::Link;
+use crate::apply::effort::Effort;
 use crate::apply::entry_applier::EntryApplier;
 use crate::apply::overlay::Overlay;
 use crate::apply::removals::RemovalIndex;
 use crate::apply::write::{Write, has_expired, kind_of};
 use crate::apply::{EntryError, LoadedReplica};
 use borsh::{BorshDeserialize, BorshSerialize};
+use bytes::BytesMut;
 use flotilla_protocol::transaction::{Part, ShardReply, Vote};
+use flotilla_protocol::watch::ChangeKind;
 use flotilla_storage::store::{StateStore, StoreError};
 use flotilla_types::{
     Change, Check, Edit, Expected, Head, Key, KeyHead, KeyUpdate, LogIndex, Mutation,
@@ -41,8 +45,9 @@ pub(crate) struct Draft {
     pub(crate) results: Vec<OperationResult>,
     /// The length of all values that its gets have found.
     returned: u64,
-    /// Includes replaced writes, because watches must see each one.
-    writes: Vec<Write>,
+    /// Includes replaced writes, because watches must see each one. Those in the middle of a chain
+    /// have no value.
+    writes: Vec<(Write, Link)>,
     touched: Vec<Key>,
 }
 
@@ -58,6 +63,49 @@ impl Draft {
             writes: Vec::new(),
             touched: Vec::new(),
         }
+    }
+
+    /// Applies an amendment in the buffer of the string's last write. `None` if there is no such
+    /// write or amendment: the mutation then takes the general way, with the same result.
+    fn amend(&mut self, mutation: &Mutation, effort: &mut Effort) -> Option<MutationResult> {
+        let key = &mutation.key;
+        let patch = mutation.amendment()?;
+        if !mutation.condition.is_always() || key.space().is_internal() {
+            return None;
+        }
+        let (last, link) = self.writes.iter_mut().rfind(|(write, _)| write.key == *key)?;
+        let old = last.after.as_mut()?;
+        if !old.head.tag.is_string() || !patch.fits(old.value.len()) {
+            return None;
+        }
+        link.is_amended = true;
+        let before = old.head;
+        // The history needs the first state whole.
+        let shared =
+            if link.patch.is_some() { std::mem::take(&mut old.value) } else { old.value.clone() };
+        self.overlay.set(key.clone(), None);
+        let copied_bytes = if shared.is_unique() { 0 } else { shared.len() };
+        effort.add(key, (copied_bytes + patch.written_bytes()) as u64);
+        let mut buffer = BytesMut::from(shared);
+        patch.apply_in_place(&mut buffer);
+        let value = buffer.freeze();
+
+        self.version.0 += 1;
+        let version = self.version;
+        let head = KeyHead::of_value(version, before.tag, &value, before.deadline);
+        let after = Some(Stored { head, value });
+        self.overlay.set(key.clone(), after.clone());
+        let write = Write {
+            key: key.clone(),
+            before: Some(before),
+            after,
+            version,
+            has_expired: false,
+            kind: ChangeKind::Update,
+            garbage: None,
+        };
+        self.writes.push((write, Link { patch: Some(patch.clone()), is_amended: false }));
+        Some(MutationResult::Put { version, created: before.is_expired(self.clock) })
     }
 
     /// A write must not take effect if the values that it replaces cannot be returned.
@@ -167,6 +215,12 @@ impl<S: StateStore> EntryApplier<'_, S> {
         draft.results.reserve_exact(operations.len());
         draft.writes.reserve_exact(operations.iter().filter_map(Operation::mutation).count());
         for operation in operations {
+            if let Operation::Write(mutation) = operation
+                && let Some(result) = draft.amend(mutation, &mut self.effort)
+            {
+                draft.results.push(OperationResult::Written(result));
+                continue;
+            }
             let key = operation.key();
             let mut current = match draft.overlay.get(key) {
                 _ if matches!(operation, Operation::Keep(_)) => None,
@@ -229,8 +283,8 @@ impl<S: StateStore> EntryApplier<'_, S> {
         }
         if let KeyUpdate::Set(after) = update {
             draft.overlay.set(key.clone(), after.clone());
-            let first = draft.writes.first().map_or(draft.version, |write| write.version);
-            draft.writes.push(Write {
+            let first = draft.writes.first().map_or(draft.version, |(write, _)| write.version);
+            let write = Write {
                 key: key.clone(),
                 garbage: self.garbage_of(mutation, current.as_ref(), after.as_ref()),
                 kind: kind_of(mutation, after.as_ref()),
@@ -238,16 +292,22 @@ impl<S: StateStore> EntryApplier<'_, S> {
                 before: current.map(|stored| stored.head),
                 after,
                 version: draft.version,
-            });
+            };
+            draft.writes.push((write, Link::default()));
         }
         Ok(result)
     }
 
     /// Writes the changes of a draft, and returns its results.
     pub(crate) fn write_draft(&mut self, draft: Draft) -> Result<Vec<OperationResult>, EntryError> {
-        for write in draft.writes {
+        for (write, link) in draft.writes {
             // A recovered shard may have a prepared transaction with keys that have left since.
-            if self.loaded.state.ownership.keeps(&write.key) {
+            if !self.loaded.state.ownership.keeps(&write.key) {
+                continue;
+            }
+            if link.is_amended || link.patch.is_some() {
+                self.write_in_chain(write, link)?;
+            } else {
                 self.write(write)?;
             }
         }

@@ -67,6 +67,15 @@ fn edit<T>(
 ) -> Result<T, Stop> {
     let key = arguments.key()?;
     let old = cx.string(&key)?.unwrap_or_default();
+    let mut new = padded_copy(cx, &old, bits)?;
+    let result = change(&mut new);
+    if new != old {
+        cx.store_string(&key, new.into(), Lifetime::Keep)?;
+    }
+    Ok(result)
+}
+
+fn padded_copy(cx: &mut Context, old: &[u8], bits: usize) -> Result<Vec<u8>, Stop> {
     let length = bits.div_ceil(8).max(old.len());
     let limit = cx.limits().value_bytes_max;
     if length > limit {
@@ -76,13 +85,10 @@ fn edit<T>(
         )));
     }
     cx.charge(length / BYTES_PER_UNIT)?;
-    let mut new = vec![0; length];
-    new[..old.len()].copy_from_slice(&old);
-    let result = change(&mut new);
-    if new != old {
-        cx.store_string(&key, new.into(), Lifetime::Keep)?;
-    }
-    Ok(result)
+    let mut new = Vec::with_capacity(length);
+    new.extend_from_slice(old);
+    new.resize(length, 0);
+    Ok(new)
 }
 
 fn getbit(cx: &mut Context, arguments: &Arguments) -> Result<Value, Stop> {
@@ -96,11 +102,15 @@ fn setbit(cx: &mut Context, arguments: &Arguments) -> Result<Value, Stop> {
     let Some(new @ 0..=1) = parse_integer(&arguments.words[2]) else {
         return Err(Stop::error("bit is not an integer or out of range"));
     };
-    edit(cx, arguments, offset + 1, |bytes| {
-        let old = bit(bytes, offset);
-        set_bit(bytes, offset, new == 1);
-        Value::Integer(old.into())
-    })
+    let key = arguments.key()?;
+    let old = cx.string(&key)?.unwrap_or_default();
+    let was_set = bit(&old, offset);
+    let mut value = padded_copy(cx, &old, offset + 1)?;
+    if was_set != (new == 1) || value.len() > old.len() {
+        set_bit(&mut value, offset, new == 1);
+        cx.store_string(&key, value.into(), Lifetime::Keep)?;
+    }
+    Ok(Value::Integer(was_set.into()))
 }
 
 /// `start end BYTE|BIT`. Negative positions count from the end.

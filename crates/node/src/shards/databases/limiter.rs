@@ -237,6 +237,10 @@ impl Limiter {
     fn row_bytes(&self, request: &Request, length_of: LengthOf) -> u64 {
         let mean = self.usage.bytes.checked_div(self.usage.keys);
         let bytes_of = |write: &Mutation| {
+            // It shares the rows of an earlier write.
+            if write.amendment().is_some() {
+                return ROW_BYTES + write.data_bytes() as u64;
+            }
             let old = if write.rewrites_value() { length_of(&write.key).or(mean) } else { None };
             ROW_BYTES + write.key.as_bytes().len() as u64 + write.length_after(old).unwrap_or(0)
         };

@@ -5,7 +5,7 @@ use crate::shards::databases::brake::Rate;
 use crate::shards::replica::table::Replicas;
 use crate::turn::Context;
 use flotilla_protocol::databases::WaitCause;
-use flotilla_protocol::watch::{Filter, Position, Spaces, WatchRequest, Watched};
+use flotilla_protocol::watch::{Position, WatchRequest, Watched};
 use flotilla_types::{GroupId, IdMap, Instant};
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -34,7 +34,7 @@ pub(crate) struct Backups {
 
 impl Backups {
     pub(super) fn note_answer(&mut self, request: &WatchRequest, shards: &[Watched], cx: &Context) {
-        if cx.control.databases.limits.is_empty() || request.filter != Filter::all(Spaces::All) {
+        if cx.control.databases.limits.is_empty() || !request.filter.is_of_copy() {
             return;
         }
         for ((group, _, after), watched) in request.positions.iter().zip(shards) {

@@ -135,7 +135,9 @@ impl History {
                 }
                 end = recorded.position;
                 budget.changes -= 1;
-                if filter.matches(recorded.space, recorded.key)
+                let is_omitted = recorded.is_interim() && filter.is_of_copy();
+                if !is_omitted
+                    && filter.matches(recorded.space, recorded.key)
                     && slots.contains(Slot::in_space(recorded.space, recorded.key))
                 {
                     let has_value = filter.has_value(recorded.space, recorded.key);
@@ -159,6 +161,64 @@ impl History {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use flotilla_protocol::transaction::{Part, ShardWrite};
+    use flotilla_protocol::watch::Spaces;
+    use flotilla_state_machine::{Applier, GroupApply, MutationBatch, ReplicaState};
+    use flotilla_storage::store::SimulatedStore;
+    use flotilla_types::{
+        Edit, Entry, EntryKind, GroupId, Key, LogIndex, Membership, Mutation, Operation, Patch,
+        ReplicaId, ReplicaKey, Term, Transaction,
+    };
+
+    /// The history of one transaction that writes the first value, and amends it to the others.
+    fn history_of(values: &[&'static str]) -> History {
+        let key = Key::new("k").expect("short");
+        let mut writes = vec![Mutation::put(key.clone(), values[0])];
+        for pair in values.windows(2) {
+            let patch = Patch::between(pair[0].as_bytes(), &pair[1].into(), 16).expect("short");
+            writes.push(Mutation::edit(key.clone(), Edit::Amend(patch)));
+        }
+        let transaction = Transaction::of(writes.into_iter().map(Operation::Write).collect());
+        let mut batch = MutationBatch::default();
+        batch.push_step(&ShardWrite::Run(Part { transaction, ..Part::default() }));
+        let data = batch.finish(Timestamp(1));
+        let entries =
+            vec![Entry { index: LogIndex(1), term: Term(1), kind: EntryKind::Normal, data }];
+
+        let replica = ReplicaKey { group: GroupId(1), replica: ReplicaId(1) };
+        let (mut applier, _) =
+            Applier::open(SimulatedStore::new(), Default::default()).expect("new");
+        applier.create(replica, ReplicaState::new(Membership::default())).expect("new");
+        let job = GroupApply { replica, entries, memberships: Vec::new(), needs_answers: false };
+        let applied = applier.apply(vec![job]).expect("the store works").remove(0);
+        let mut history = History::default();
+        history.extend(applied.changes.expect("no gap"), Vec::new(), applied.position, 0);
+        history
+    }
+
+    #[test]
+    fn watch_gets_each_amendment_and_a_copy_only_the_last() {
+        let history = history_of(&["a", "ab", "abc", "abcd"]);
+        let read_one_by_one = |filter: Filter| {
+            let mut values = Vec::new();
+            let mut after = Position(0);
+            while after < history.end() {
+                let budget = &mut Budget { bytes: 1, changes: 10 };
+                let watched = history.read(Slots::ALL, after, &filter, true, budget);
+                let Watched::Changes { changes, end, .. } = watched else { panic!("{watched:?}") };
+                values.extend(changes.into_iter().map(|(_, change)| change.value));
+                after = end;
+            }
+            values
+        };
+        assert_eq!(read_one_by_one(Filter::default()), ["a", "ab", "abc", "abcd"]);
+        assert_eq!(read_one_by_one(Filter::all(Spaces::All)), ["a", "abcd"]);
+        // Keyspace events.
+        assert_eq!(
+            read_one_by_one(Filter { keys_only: true, ..Filter::all(Spaces::All) }).len(),
+            4
+        );
+    }
 
     #[test]
     fn history_begins_at_its_oldest_mark() {

@@ -13,29 +13,37 @@ pub(in crate::calls) const PREFIX: &str = "pipeline";
 pub(in crate::calls) const BATCH_REFUSAL: &str = "the batch is too large";
 /// Of each type.
 const KEYS: usize = 3;
+const FIELDS: usize = 8;
 const PIPELINES_PER_STEP: usize = 2;
 const COMMANDS_MAX: u64 = 10;
+/// Makes a string long enough for several amendments.
+const FIRST_BIT: usize = 3_000;
 
 #[derive(Clone, Copy)]
 enum Kind {
     Append,
+    SetBit,
     Get,
     GetTwo,
     Delete,
     Push,
     Move,
     Range,
+    SetFields,
+    GetFields,
 }
 
 /// Each mix is divided into batches in its own way.
-const MIXES: [&[Kind]; 5] = {
+const MIXES: [&[Kind]; 7] = {
     use Kind::*;
     [
         &[Append, Append, Get, Get, GetTwo, Delete],
+        &[SetBit],
+        &[SetBit, SetBit, SetBit, Append, Get, Delete, SetFields],
         &[Push],
         &[Get, Range],
         &[Push, Move],
-        &[Append, Get, GetTwo, Delete, Push, Push, Move, Range],
+        &[Append, Get, GetTwo, Delete, Push, Push, Move, Range, SetFields],
     ]
 };
 
@@ -43,14 +51,22 @@ struct Command {
     kind: Kind,
     key: usize,
     other: usize,
-    item: String,
+    item: usize,
     is_in_multi: bool,
 }
 
 #[derive(Default)]
 struct Model {
-    strings: [Option<String>; KEYS],
+    strings: [Option<Vec<u8>>; KEYS],
     lists: [VecDeque<String>; KEYS],
+    /// The last item of each hash.
+    hashes: [Option<usize>; KEYS],
+}
+
+/// Only every third field depends on the item, so a page changes in distant places, and is patched.
+fn field_value(field: usize, item: usize) -> String {
+    let digit = if field.is_multiple_of(3) { item % 10 } else { 0 };
+    format!("{digit}{}", "-".repeat(20))
 }
 
 impl Command {
@@ -58,13 +74,7 @@ impl Command {
         let below = |end: usize| client.port.below(end as u64) as usize;
         let kind = mix[below(mix.len())];
         let (key, other, item) = (below(KEYS), below(KEYS), below(1_000));
-        Command {
-            kind,
-            key,
-            other,
-            item: item.to_string(),
-            is_in_multi: has_multis && item % 2 == 0,
-        }
+        Command { kind, key, other, item, is_in_multi: has_multis && item % 2 == 0 }
     }
 
     fn lines(&self, name: &str) -> Vec<String> {
@@ -80,30 +90,50 @@ impl Command {
         let Command { kind, key, other, item, .. } = self;
         match kind {
             Kind::Append => format!("APPEND {name}/{key}/string {item}"),
+            Kind::SetBit => format!("SETBIT {name}/{key}/string {} 1", FIRST_BIT + item),
             Kind::Get => format!("GET {name}/{key}/string"),
             Kind::GetTwo => format!("MGET {name}/{key}/string {name}/{other}/string"),
             Kind::Delete => format!("DEL {name}/{key}/string"),
             Kind::Push => format!("RPUSH {name}/{key}/list {item}"),
             Kind::Move => format!("LMOVE {name}/{key}/list {name}/{other}/list LEFT RIGHT"),
             Kind::Range => format!("LRANGE {name}/{key}/list 0 -1"),
+            Kind::SetFields => {
+                let pairs = (0..FIELDS).map(|at| format!(" f{at} {}", field_value(at, *item)));
+                format!("HSET {name}/{key}/hash{}", String::from_iter(pairs))
+            }
+            Kind::GetFields => {
+                let fields = (0..FIELDS).map(|at| format!(" f{at}"));
+                format!("HMGET {name}/{key}/hash{}", String::from_iter(fields))
+            }
         }
     }
 }
 
 impl Model {
     fn run(&mut self, Command { kind, key, other, item, .. }: Command) -> Value {
-        let get = |key: usize| self.strings[key].as_ref().map_or(Value::Null, Value::bulk);
+        let get = |key: usize| {
+            self.strings[key].clone().map_or(Value::Null, |string| Value::Bulk(string.into()))
+        };
         match kind {
             Kind::Get => get(key),
             Kind::GetTwo => Value::Array(vec![get(key), get(other)]),
             Kind::Append => {
                 let string = self.strings[key].get_or_insert_default();
-                string.push_str(&item);
+                string.extend(item.to_string().bytes());
                 Value::Integer(string.len() as i64)
+            }
+            Kind::SetBit => {
+                let string = self.strings[key].get_or_insert_default();
+                let at = (FIRST_BIT + item) / 8;
+                let mask = 0x80 >> ((FIRST_BIT + item) % 8);
+                string.resize(string.len().max(at + 1), 0);
+                let was_set = string[at] & mask != 0;
+                string[at] |= mask;
+                Value::Integer(was_set.into())
             }
             Kind::Delete => Value::Integer(self.strings[key].take().is_some().into()),
             Kind::Push => {
-                self.lists[key].push_back(item);
+                self.lists[key].push_back(item.to_string());
                 Value::Integer(self.lists[key].len() as i64)
             }
             Kind::Move => {
@@ -112,6 +142,17 @@ impl Model {
                 Value::bulk(moved)
             }
             Kind::Range => Value::Array(self.lists[key].iter().map(Value::bulk).collect()),
+            Kind::SetFields => {
+                let is_new = self.hashes[key].replace(item).is_none();
+                Value::Integer(if is_new { FIELDS as i64 } else { 0 })
+            }
+            Kind::GetFields => {
+                let value_of = |at| match self.hashes[key] {
+                    Some(item) => Value::bulk(field_value(at, item)),
+                    None => Value::Null,
+                };
+                Value::Array((0..FIELDS).map(value_of).collect())
+            }
         }
     }
 }
@@ -121,10 +162,14 @@ pub(super) async fn step(client: &Client) {
     let name = client.new_name(PREFIX);
     let mut model = Model::default();
     let mut connection = client.open();
+    // Only a later commit patches the pages of a hash.
+    let has_only_hashes = port.below(3) == 0;
     for round in 0..=PIPELINES_PER_STEP {
         // The last one uses the batches that connections share.
         let mix = if round == PIPELINES_PER_STEP {
-            &[Kind::Get]
+            &[Kind::Get][..]
+        } else if has_only_hashes {
+            &[Kind::SetFields, Kind::SetFields, Kind::SetFields, Kind::GetFields]
         } else {
             MIXES[port.below(MIXES.len() as u64) as usize]
         };
