@@ -92,6 +92,10 @@ flotilla_types::listed_enum! {
         Pipeline,
         /// Several connections shared a batch of puts.
         PutBatch,
+        /// A transaction amended a string several times.
+        Amendment,
+        /// A commit patched a page.
+        PagePatch,
         /// `EXEC` noticed the change of a watched key.
         WatchedKey,
         /// A blocked client disconnected.

@@ -108,6 +108,10 @@ pub enum Feature {
     ShardSetting,
     /// Entries raise the limits of a shard with many slots.
     LimitFactors,
+    /// A transaction amends a string that it has written, and its shard writes the rows once.
+    Amendments,
+    /// Commits patch pages, and the digest covers only the key and the checksum of a page.
+    CheapPages,
 }
 
 impl Feature {
@@ -166,7 +170,9 @@ impl Feature {
             | Feature::RoutedPops
             | Feature::PutBatches
             | Feature::ShardSetting
-            | Feature::LimitFactors => 6,
+            | Feature::LimitFactors
+            | Feature::Amendments
+            | Feature::CheapPages => 6,
         }
     }
 
