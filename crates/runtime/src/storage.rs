@@ -15,7 +15,7 @@ use flotilla_storage::store::{
     ClosedStore, Compression, EngineOptions, EngineStore, RecentStore, StoreError,
 };
 use flotilla_storage::verify::{Audience, Silent};
-use flotilla_types::ByteSize;
+use flotilla_types::{ByteSize, Feature};
 use std::path::Path;
 
 const LOG_TARGET: &str = "flotilla_server::startup::boot::storage";
@@ -75,6 +75,7 @@ pub fn open_store(
         cache_bytes: ByteSize(limits.memory.cache_bytes as u64),
         table_bytes: ByteSize(limits.memory.table_bytes() as u64),
         compression: Compression::of_format_level(data_dir.format()),
+        allows_whole_filters: Feature::WholeFilters.is_allowed_at(data_dir.format()),
         open_tables_max: file_limit::files_max()
             .map_or(usual.open_tables_max, |files| (files / 4) as usize),
     };

@@ -112,6 +112,8 @@ pub enum Feature {
     Amendments,
     /// Commits patch pages, and the digest covers only the key and the checksum of a page.
     CheapPages,
+    /// Tables have whole filters, which an earlier release would read again for each get.
+    WholeFilters,
 }
 
 impl Feature {
@@ -172,7 +174,8 @@ impl Feature {
             | Feature::ShardSetting
             | Feature::LimitFactors
             | Feature::Amendments
-            | Feature::CheapPages => 6,
+            | Feature::CheapPages
+            | Feature::WholeFilters => 6,
         }
     }
 

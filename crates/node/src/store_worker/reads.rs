@@ -71,10 +71,6 @@ impl ReadJob {
         let mut room = VALUE_BYTES_MAX;
         let mut results = GetResultsBuilder::new(self.keys().len());
         for key in self.keys() {
-            if room == 0 {
-                results.push(GetResult::Unread);
-                continue;
-            }
             one.key = key.clone();
             match &one.read_cached(store, 0).or_else(|| read_tables(&one)) {
                 Some(ReadAttempt::Done(Reply::Absent, None)) => results.push(GetResult::Absent),
@@ -85,12 +81,7 @@ impl ReadJob {
                     let (version, tag, expires_at) = (*version, *tag, *expires_at);
                     results.push(GetResult::Value { version, tag, value, expires_at });
                 }
-                // It was read in vain, which also takes time.
-                Some(ReadAttempt::Done(reply, _)) => {
-                    room = room.saturating_sub(reply.value_bytes());
-                    results.push(GetResult::Unread);
-                }
-                Some(ReadAttempt::TooLong(_)) | None => results.push(GetResult::Unread),
+                _ => results.push(GetResult::Unread),
             }
         }
         Reply::Batch(results.finish())

@@ -140,7 +140,8 @@ impl Batches {
     ) {
         let sizes = keys.clone().map(|(_, key)| Size::of_get(key, value_bytes));
         let all = sizes.fold(Size::default(), Size::plus);
-        let needs_several = !all.fits(Kind::Gets);
+        // A long pipeline that demanded room for all its keys would leave each batch half empty.
+        let needs_several = !all.plus(all).fits(Kind::Gets);
         let mut earlier = BTreeMap::new();
         let open = &mut *self.open.borrow_mut();
         for (database, key) in keys {

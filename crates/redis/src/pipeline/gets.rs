@@ -79,7 +79,7 @@ impl Gets {
                 if answered.has_missed {
                     may_batch = false;
                     waited += answered.waited;
-                    self.pause.note_miss();
+                    self.pause.note_miss_of_several();
                 } else {
                     self.pause.note_success();
                 }

@@ -301,6 +301,7 @@ impl Pipeline<'_> {
         }
         match kind {
             _ if !has_joined => {}
+            Kind::Gets if self.members.len() > 1 => self.gets.pause.note_miss_of_several(),
             Kind::Gets => self.gets.pause.note_miss(),
             Kind::Puts => self.pause_of_puts.note_miss(),
         }

@@ -27,6 +27,11 @@ impl Pause {
         self.runs_left = self.length;
     }
 
+    /// For a pipeline of gets. Outside of the batches, it needs a request for each key.
+    pub(super) fn note_miss_of_several(&mut self) {
+        self.runs_left = LENGTH_MIN;
+    }
+
     pub(super) fn note_success(&mut self) {
         self.length = self.length.saturating_sub(1);
     }

@@ -15,8 +15,8 @@ use std::hash::{BuildHasherDefault, Hasher};
 use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Memory of a row beside its key and value.
-const ROW_OVERHEAD: usize = 150;
+/// Memory of a row beside its key and value, also while rows are sorted.
+const ROW_OVERHEAD: usize = 190;
 const LEAF_ROWS_MAX: usize = 32;
 /// New rows are sorted together if they are this many times as many as the sorted ones.
 const REBUILD_FACTOR: usize = 4;

@@ -13,6 +13,8 @@ pub struct EngineOptions {
     /// The size of compacted tables. Tables whose rows compress very well are smaller.
     pub table_bytes: ByteSize,
     pub compression: Compression,
+    /// Needs `Feature::WholeFilters`.
+    pub allows_whole_filters: bool,
     pub open_tables_max: usize,
 }
 
@@ -37,6 +39,7 @@ impl Default for EngineOptions {
             cache_bytes: ByteSize(32 << 20),
             table_bytes: ByteSize(64 << 20),
             compression: Compression::None,
+            allows_whole_filters: false,
             open_tables_max: 256,
         }
     }
@@ -52,7 +55,8 @@ impl EngineOptions {
     }
 
     pub(super) fn filter_bytes(&self) -> u64 {
-        if self.cache_bytes.0 >= WHOLE_FILTERS_CACHE_BYTES_MIN { self.cache_bytes.0 / 8 } else { 0 }
+        let is_large = self.cache_bytes.0 >= WHOLE_FILTERS_CACHE_BYTES_MIN;
+        if is_large && self.allows_whole_filters { self.cache_bytes.0 / 8 } else { 0 }
     }
 
     pub(super) fn block_cache_bytes(&self) -> u64 {

@@ -91,7 +91,7 @@ impl<'a> Output<'a> {
                 Compression::None => CompressionType::None,
                 Compression::Lz4 => CompressionType::Lz4,
             });
-        if !self.sizes.has_whole_filter {
+        if !(self.sizes.has_whole_filter && folder.has_room_for_filters()) {
             writer = writer.use_partitioned_filter();
         }
         self.writer = Some(writer);

@@ -75,6 +75,11 @@ impl Folder {
         self.blocks.size() + self.filter_bytes.load(Relaxed)
     }
 
+    /// Views keep replaced tables with their filters. A further one might then stay unused.
+    pub(super) fn has_room_for_filters(&self) -> bool {
+        self.filter_bytes.load(Relaxed) < self.filter_bytes_max / 4 * 3
+    }
+
     pub(super) fn disk(&self) -> FileDisk {
         FileDisk::read_only(&self.path)
     }
