@@ -26,18 +26,37 @@ impl Redis {
     }
 
     pub(crate) fn try_run(&mut self, line: &str) -> Value {
+        self.try_pipeline(&[line]).remove(0)
+    }
+
+    /// Sends the commands in one write. All must succeed.
+    pub(crate) fn pipeline(&mut self, lines: &[String]) {
+        let replies = self.try_pipeline(lines);
+        assert_eq!(replies.iter().find(|reply| matches!(reply, Value::Error(_))), None);
+    }
+
+    fn try_pipeline(&mut self, lines: &[impl AsRef<str>]) -> Vec<Value> {
         let bytes = |word: &str| word.chars().map(|character| character as u8).collect();
-        let words: Vec<Vec<u8>> = line.split(' ').map(bytes).collect();
-        self.0.write_all(&encode_command(&words)).expect("sent");
+        let encode = |line: &str| {
+            let words: Vec<Vec<u8>> = line.split(' ').map(bytes).collect();
+            encode_command(&words)
+        };
+        let all = Vec::from_iter(lines.iter().flat_map(|line| encode(line.as_ref())));
+        self.0.write_all(&all).expect("sent");
         let mut reader = ReplyReader::new(usize::MAX);
         let mut buffer = vec![0; 1 << 16];
-        loop {
+        let mut replies = Vec::new();
+        while replies.len() < lines.len() {
             let count = self.0.read(&mut buffer).expect("a reply");
             assert_ne!(count, 0, "the connection is closed");
-            if let Some(reply) = reader.next(&mut &buffer[..count]).expect("a valid reply") {
-                return reply;
+            let mut unread = &buffer[..count];
+            while replies.len() < lines.len()
+                && let Some(reply) = reader.next(&mut unread).expect("a valid reply")
+            {
+                replies.push(reply);
             }
         }
+        replies
     }
 
     pub(crate) fn into_socket(self) -> TcpStream {

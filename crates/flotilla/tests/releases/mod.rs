@@ -10,6 +10,7 @@ mod content;
 mod continuous_backup;
 mod earlier_binaries;
 mod names;
+mod packed_writes;
 mod redis_7_4;
 mod refusals;
 mod replicas;

@@ -96,6 +96,11 @@ pub(super) const LOADS: &[Load] = &[
         work: Commands(STRINGS, SET),
         targets: &[(PREVIOUS, 0.97), (REPLICATED, 1.0)],
     },
+    Load {
+        name: "set-ttl",
+        work: Commands(STRINGS, &["SET string:######## $value EX 3600"]),
+        targets: &[],
+    },
     Load { name: "lone-set", work: Alone(STRINGS, SET), targets: &[(REPLICATED, 1.0)] },
     Load { name: "pipelined-set", work: Pipelined(STRINGS, SET), targets: &[(REPLICATED, 0.8)] },
     Load {
@@ -104,6 +109,14 @@ pub(super) const LOADS: &[Load] = &[
         targets: &[(PREVIOUS, 0.97), (VALKEY, 0.75)],
     },
     Load { name: "pipelined-get", work: Pipelined(STRINGS, GET), targets: &[(VALKEY, 0.6)] },
+    Load {
+        name: "pipelined-mix",
+        work: Pipelined(
+            STRINGS,
+            &["SET string:######## $value; GET string:########; INCR count:########"],
+        ),
+        targets: &[(PREVIOUS, 0.95)],
+    },
     Load { name: "lpush", work: Commands(Data::None, &["LPUSH pushed $value"]), targets: &[] },
     Load { name: "publish", work: Commands(Data::None, &["PUBLISH news $value"]), targets: &[] },
     Load {
