@@ -7,6 +7,7 @@ use flotilla_gateway::Gateway;
 use flotilla_sim::calls::clients::{Client, words};
 use flotilla_sim::machine::network::HostNumber;
 use flotilla_sim::world::World;
+use flotilla_types::failure_detection::PAUSE_MIN;
 use flotilla_types::{Outcome, PlantedFault};
 use futures_util::future::{join, join_all};
 use std::cell::Cell;
@@ -173,8 +174,9 @@ fn send_after_a_pause(plant: Option<PlantedFault>) -> [Value; 2] {
     let mut scenario = quiet(3, 1);
     scenario.node.fault = plant;
     let mut world = start_with_executors(1, scenario);
-    let end = world.now + seconds(2);
-    let host = (leader(&world, GROUP).expect("a leader") + 1) % 3;
+    // It is too short for an election.
+    let end = world.now + PAUSE_MIN + Duration::from_millis(50);
+    let host = leader(&world, GROUP).expect("a leader");
     world.hosts[host].paused_until = end;
     world.run_until(end + Duration::from_millis(1));
     let texts = ["SET left 1", "SET stayed 1"];
