@@ -31,7 +31,10 @@ fn node_with_packed_writes_opens_whole() {
     for round in ["stored", "logged"] {
         for n in 0..COUNT {
             for kind in ["plain", "expiring"] {
-                assert_eq!(redis.run(&format!("GET {round}/{kind}{n}")), Value::bulk(n.to_string()));
+                assert_eq!(
+                    redis.run(&format!("GET {round}/{kind}{n}")),
+                    Value::bulk(n.to_string())
+                );
             }
             assert_eq!(redis.run(&format!("GETBIT {round}/bits {}", 1_000 * n)), Value::Integer(1));
         }

@@ -7,7 +7,6 @@ use flotilla_gateway::Gateway;
 use flotilla_sim::calls::clients::{Client, words};
 use flotilla_sim::machine::network::HostNumber;
 use flotilla_sim::world::World;
-use flotilla_types::failure_detection::PAUSE_MIN;
 use flotilla_types::{Outcome, PlantedFault};
 use futures_util::future::{join, join_all};
 use std::cell::Cell;
@@ -172,10 +171,11 @@ fn client_that_leaves_during_a_failover_ends_only_its_own_set() {
 /// The node wakes up, and reads two sets before it sees that one client has left long ago.
 fn send_after_a_pause(plant: Option<PlantedFault>) -> [Value; 2] {
     let mut scenario = quiet(3, 1);
+    // With other voters, the node would no longer lead, and refuse the batch for that.
+    scenario.replicas = 1;
     scenario.node.fault = plant;
     let mut world = start_with_executors(1, scenario);
-    // It is too short for an election.
-    let end = world.now + PAUSE_MIN + Duration::from_millis(50);
+    let end = world.now + seconds(2);
     let host = leader(&world, GROUP).expect("a leader");
     world.hosts[host].paused_until = end;
     world.run_until(end + Duration::from_millis(1));

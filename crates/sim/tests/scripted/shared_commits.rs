@@ -153,6 +153,16 @@ fn start() -> World {
     start_with_executors(1, timed(HOSTS, 6))
 }
 
+/// For figures that vary with the seed. Any change of a message gives a seed other timings.
+fn start_several() -> Vec<World> {
+    (1..=3).map(|seed| start_with_executors(seed, timed(HOSTS, 6))).collect()
+}
+
+fn median(mut figures: Vec<f64>) -> f64 {
+    figures.sort_by(f64::total_cmp);
+    figures[figures.len() / 2]
+}
+
 #[test]
 fn clients_of_one_list_share_full_commits() {
     let mut world = start();
@@ -197,22 +207,28 @@ fn jobs_need_no_reservations_whatever_the_name_of_their_queue() {
 /// Most commits have only the list, and take longer at any node but its leader.
 #[test]
 fn home_of_a_busy_list_is_at_its_leader() {
-    let mut world = start();
+    let mut worlds = start_several();
     for name in names().take(4) {
         let clients = [(3, Repeater(STORE_AND_PUSH, 20)), (12, Repeater(PUSH, 0))];
-        let counts = count(&mut world, &name, &clients);
-        assert!(counts.mean_time <= 2.55, "{name}: {counts:?}");
+        let times = worlds.iter_mut().map(|world| count(world, &name, &clients).mean_time);
+        let time = median(times.collect());
+        assert!(time <= 2.55, "{name}: {time}");
     }
 }
 
+/// Single runs need between 0.17 and 0.32 commits for a job, depending on the seed.
 #[test]
 fn blocked_workers_share_the_commits_of_their_queue() {
-    let mut world = start();
-    for name in names().take(6) {
-        let counts = count(&mut world, &name, &[(6, Producer), (20, Worker)]);
-        assert!(counts.commits_per_operation <= 0.22, "{name}: {counts:?}");
-        assert!(counts.conflicts_per_operation <= 0.005, "{name}: {counts:?}");
+    let mut commits = Vec::new();
+    for mut world in start_several() {
+        for name in names().take(6) {
+            let counts = count(&mut world, &name, &[(6, Producer), (20, Worker)]);
+            assert!(counts.commits_per_operation <= 0.35, "{name}: {counts:?}");
+            assert!(counts.conflicts_per_operation <= 0.005, "{name}: {counts:?}");
+            commits.push(counts.commits_per_operation);
+        }
     }
+    assert!(median(commits.clone()) <= 0.22, "{commits:?}");
 }
 
 #[test]
