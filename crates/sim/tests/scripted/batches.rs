@@ -173,7 +173,7 @@ fn send_after_a_pause(plant: Option<PlantedFault>) -> [Value; 2] {
     let mut scenario = quiet(3, 1);
     // With other voters, the node would no longer lead, and refuse the batch for that.
     scenario.replicas = 1;
-    scenario.node.fault = plant;
+    scenario.plant = plant;
     let mut world = start_with_executors(1, scenario);
     let end = world.now + seconds(2);
     let host = leader(&world, GROUP).expect("a leader");
