@@ -30,9 +30,10 @@ impl Redis {
     }
 
     /// Sends the commands in one write. All must succeed.
-    pub(crate) fn pipeline(&mut self, lines: &[String]) {
+    pub(crate) fn pipeline(&mut self, lines: &[String]) -> Vec<Value> {
         let replies = self.try_pipeline(lines);
         assert_eq!(replies.iter().find(|reply| matches!(reply, Value::Error(_))), None);
+        replies
     }
 
     fn try_pipeline(&mut self, lines: &[impl AsRef<str>]) -> Vec<Value> {

@@ -3,6 +3,7 @@
 mod all_types;
 mod archive_recording;
 mod archives;
+mod cheap_writes;
 mod queue_client;
 mod recording;
 mod rolling_upgrade;

@@ -1,5 +1,6 @@
 //! Pushes and pops through one node. Any error, and any lost or repeated command, is a panic.
 
+use super::cheap_writes;
 use crate::redis::Redis;
 use flotilla_api::redis::Value;
 use std::net::SocketAddr;
@@ -11,21 +12,35 @@ pub(super) struct QueueClient {
     node: SocketAddr,
     connection: Option<Redis>,
     pub(super) rounds: u64,
+    /// Whether each round also has [`cheap_writes`].
+    pub(super) has_cheap_writes: bool,
+}
+
+fn name_for(node: SocketAddr) -> String {
+    format!("load/cheap/{}", node.port())
 }
 
 impl QueueClient {
     pub(super) fn new(node: SocketAddr) -> QueueClient {
-        QueueClient { node, connection: None, rounds: 0 }
+        QueueClient { node, connection: None, rounds: 0, has_cheap_writes: false }
     }
 
     pub(super) fn disconnect(&mut self) {
         self.connection = None;
     }
 
-    /// Uses only commands whose replies survive a failover at format level 2 too. Each queue keeps
+    /// Compares another server with the cheap writes of this client.
+    pub(super) fn verify_cheap_writes(&self, redis: &mut Redis) {
+        cheap_writes::verify(redis, &name_for(self.node), self.rounds);
+    }
+
+    /// Its queues use only commands whose replies survive a failover at format level 2 too. Each queue keeps
     /// some jobs, so that a repeated pop would take one.
     pub(super) fn run_round(&mut self) {
         let redis = self.connection.get_or_insert_with(|| Redis::at(self.node));
+        if self.has_cheap_writes {
+            cheap_writes::write(redis, &name_for(self.node), self.rounds);
+        }
         let counter = format!("load/rounds/{}", self.node.port());
         let queue = format!("load/queue/{}/{}", self.node.port(), self.rounds % QUEUES);
         let visits = self.rounds / QUEUES;

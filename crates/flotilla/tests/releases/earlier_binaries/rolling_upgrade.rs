@@ -4,12 +4,15 @@ use super::queue_client::QueueClient;
 use super::{COMMIT_03, COMMIT_04, COMMIT_05, COMMIT_06, binary_of, write_cluster};
 use crate::cluster::TestCluster;
 use crate::releases::cluster::send;
+use crate::releases::collections::start_with;
 use crate::releases::content::{Content, Preserved};
 use crate::releases::{NEWEST_LEVEL, RELEASE_02, current_binary, replicas};
+use flotilla_local_cluster::follower::{Follower, now_ms};
 use flotilla_local_cluster::free_addresses;
 use serde_json::{Value, json};
 use std::net::SocketAddr;
 use std::path::Path;
+use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -71,7 +74,9 @@ fn upgrade_with_queues(release: &str) {
     let mut load = Load::default();
     for (node, address) in addresses.into_iter().enumerate() {
         cluster.nodes.spec_mut(node).resp = Some(address);
-        load.queues.push(Mutex::new(QueueClient::new(address)));
+        let mut client = QueueClient::new(address);
+        client.has_cheap_writes = release == COMMIT_06;
+        load.queues.push(Mutex::new(client));
     }
     upgrade_return_and_upgrade(cluster, release, load);
 }
@@ -79,6 +84,7 @@ fn upgrade_with_queues(release: &str) {
 fn upgrade_return_and_upgrade(mut cluster: TestCluster, release: &str, load: Load) {
     let old = &binary_of(release);
     cluster.start_all(old);
+    let backup = (release == COMMIT_06).then(|| start_backup(&cluster, old));
     let load = Arc::new(load);
     let start_worker = |node| {
         let load = Arc::clone(&load);
@@ -105,6 +111,9 @@ fn upgrade_return_and_upgrade(mut cluster: TestCluster, release: &str, load: Loa
         client.join().expect("all requests succeed in the end");
     }
 
+    if let Some(backup) = backup {
+        verify_backup(&cluster, backup, &load);
+    }
     let rounds = load.rounds.load(Relaxed);
     assert_eq!(cluster.json("/v1/kv/load/shared"), rounds);
     cluster.ask("DELETE /v1/kv?prefix=load/", "", b"");
@@ -116,6 +125,29 @@ fn upgrade_return_and_upgrade(mut cluster: TestCluster, release: &str, load: Loa
     assert!(cluster.refusal(0, old).contains(&format!("format {NEWEST_LEVEL}")));
     println!("{rounds} writes and {rounds} transactions, each applied once");
     println!("rounds of the queues: {:?}", load.queue_rounds());
+}
+
+fn start_backup(cluster: &TestCluster, binary: &Path) -> Follower {
+    let mut command = Command::new(binary);
+    command.args(["backup", "--interval", "1s", "--endpoint", &cluster.endpoints(), "--follow"]);
+    command.arg(cluster.path("archive"));
+    Follower::start(command, &cluster.path("archive-writer")).expect("the binary runs")
+}
+
+/// The backup of the earlier release has run through all steps, and has the last writes.
+fn verify_backup(cluster: &TestCluster, mut backup: Follower, load: &Load) {
+    let end_ms = now_ms();
+    cluster.wait_for("a later point", || {
+        backup.check_running().expect("the backup survives the upgrade");
+        backup.points().ok()?.last().filter(|point| **point > end_ms).copied()
+    });
+    backup.kill().expect("it still runs");
+    let mut empty = TestCluster::new(1);
+    let mut restored = start_with(&mut empty, current_binary());
+    empty.command_of(current_binary(), &format!("restore {}", cluster.path("archive").display()));
+    for client in &load.queues {
+        lock(client).verify_cheap_writes(&mut restored);
+    }
 }
 
 /// The receipts of level 2 last a minute. While they expire, replicas stop at different versions.
