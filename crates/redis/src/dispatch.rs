@@ -83,7 +83,7 @@ impl Session<'_> {
         rights.databases.contains(self.database) && rights.allows_name(access, key)
     }
 
-    /// Counts a command that [`Session::allows_plain`]. Returns false if its connection has no place.
+    /// Counts an [allowed](Session::allows_plain) command. False if its connection has no place.
     #[inline]
     pub(crate) fn accept_plain(&mut self, plain: &Plain, words: &[&[u8]]) -> bool {
         if self.user.check_login(plain.command.name).is_err() {

@@ -133,7 +133,8 @@ impl Service {
     }
 
     /// The requests of `work` replace a batch, and get only the rest of its time. So no client
-    /// waits longer for an error because it has shared a batch.
+    /// waits longer for an error because it has shared a batch. It does not cover calls, which no
+    /// batch has.
     pub(crate) async fn after_waiting<T>(
         &self,
         waited: Duration,

@@ -6,12 +6,13 @@ use flotilla_commands::Shape;
 use flotilla_protocol::get_batch::{GetResult, GetResults};
 use flotilla_protocol::recipient::{Presence, Recipient};
 use flotilla_protocol::request::Failure;
-use flotilla_types::{Instant, OperationResult};
+use flotilla_types::OperationResult;
 use std::cell::{Cell, OnceCell, RefCell};
 use std::future::poll_fn;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Poll, Waker};
+use std::time::Duration;
 
 #[derive(Default)]
 pub(super) struct Batch {
@@ -27,7 +28,7 @@ pub(super) enum Answer {
     Single(OperationResult),
     /// It has had no effect. Its commands need their own requests.
     Refused {
-        sent_at: Instant,
+        waited: Duration,
     },
     /// Their own requests would not help, or it may have had an effect.
     Failed(Failure),
@@ -141,11 +142,11 @@ impl Place {
         }
     }
 
-    /// Since when the command has waited, if its batch was refused.
-    pub(crate) fn refused_since(&self) -> Option<Instant> {
-        match self.batch.answer.get()? {
-            Answer::Refused { sent_at } => Some(*sent_at),
-            _ => None,
+    /// The time that the command has spent in its batch, if that was refused.
+    pub(crate) fn time_in_vain(&self) -> Duration {
+        match self.batch.answer.get() {
+            Some(Answer::Refused { waited }) => *waited,
+            _ => Duration::ZERO,
         }
     }
 

@@ -10,7 +10,7 @@ use flotilla_protocol::get_batch::GetResults;
 use flotilla_protocol::put_batch::PutBatch;
 use flotilla_protocol::request::{Cause, Failure};
 use flotilla_types::wire::Reader;
-use flotilla_types::{Instant, Operation, Outcome, planted_bug};
+use flotilla_types::{Operation, Outcome, planted_bug};
 use futures_util::StreamExt;
 use futures_util::future::Either;
 use futures_util::stream::FuturesUnordered;
@@ -75,7 +75,7 @@ impl Service {
                 Ok(mut result) => Answer::Single(result.results.remove(0)),
                 // Its connection waits for the memory, and asks again.
                 Err(failure) if failure.lacks_space() && failure.outcome == Outcome::NotApplied => {
-                    Answer::Refused { sent_at: self.node.now() }
+                    Answer::Refused { waited: Duration::ZERO }
                 }
                 Err(failure) => Answer::Failed(failure),
             }
@@ -105,7 +105,7 @@ impl Service {
             };
             let answer = answer
                 .await
-                .unwrap_or_else(|failure| answer_to(failure, sent_at, self.node.now() - sent_at));
+                .unwrap_or_else(|failure| answer_to(failure, self.node.now() - sent_at));
             planted_bug!(self.node, RefusedBatchAcknowledged, {
                 if kind == Kind::Puts && matches!(answer, Answer::Refused { .. }) {
                     return Answer::Stored;
@@ -123,12 +123,11 @@ impl Service {
     }
 }
 
-/// `waited` is the time since `sent_at`.
-fn answer_to(failure: Failure, sent_at: Instant, waited: Duration) -> Answer {
+fn answer_to(failure: Failure, waited: Duration) -> Answer {
     if failure.outcome == Outcome::Unknown {
         Answer::Failed(failure)
     } else if waited + RETRY_TIME_MIN < TIMEOUT_DEFAULT {
-        Answer::Refused { sent_at }
+        Answer::Refused { waited }
     } else if failure.cause() == Some(Cause::ClientLeft) {
         // Only one of its clients has.
         Answer::Failed(Failure::interrupted())
@@ -144,7 +143,7 @@ mod tests {
 
     #[test]
     fn refusal_is_final_only_if_no_time_is_left() {
-        let after = |failure, ms| answer_to(failure, Instant::ZERO, Duration::from_millis(ms));
+        let after = |failure, ms| answer_to(failure, Duration::from_millis(ms));
         let refusals = [DatabaseFull, Locked, NoQuorum, Overloaded]
             .map(|reason| Failure::not_applied(reason, "refused"));
         for failure in refusals.into_iter().chain([Failure::client_left()]) {

@@ -6,12 +6,13 @@
 use super::member::Member;
 use super::pause::Pause;
 use crate::batches::{Joiner, Place};
+use crate::requests::RETRY_TIME_MIN;
 use crate::{Service, Session};
 use flotilla_commands::{Parsed, Plan};
 use flotilla_gateway::requests;
-use flotilla_protocol::request::Failure;
-use flotilla_types::{Feature, Key, Operation, OperationResult, Permit, SMALL_BYTES_MAX};
-use std::collections::BTreeSet;
+use flotilla_protocol::request::{Failure, FailureReason};
+use flotilla_types::{Feature, Key, Operation, OperationResult, Permit, SMALL_BYTES_MAX, ShardId};
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// Larger values cost more than their requests.
@@ -48,6 +49,8 @@ pub(super) struct Answered {
     has_missed: bool,
     /// The longest time for which such a command has waited in a refused batch.
     pub(super) waited: Duration,
+    /// The shards that have not answered a single get in time.
+    failed_shards: BTreeMap<Option<ShardId>, Failure>,
 }
 
 impl Gets {
@@ -69,6 +72,8 @@ impl Gets {
         let mut may_batch =
             (!is_paused || open.len() > SINGLES_MAX) && service.node.allows(Feature::GetBatches);
         let mut waited = service.time_spent.get();
+        // A batch would get a whole timeout again.
+        may_batch &= waited < RETRY_TIME_MIN;
         while !open.is_empty() && space > 0 {
             let size = self.size_of_round(open.len(), space, service);
             self.charge(&size, service);
@@ -90,6 +95,12 @@ impl Gets {
                 Box::pin(service.after_waiting(waited, singles)).await
             };
             self.value_bytes = answered.bytes.checked_div(answered.count).or(self.value_bytes);
+            // Further rounds would each wait as long again.
+            for member in open.iter_mut().filter(|member| member.is_open()) {
+                if let Some(failure) = answered.failed_shards.get(&member.shard) {
+                    member.set_reply(service.failure_reply(failure.clone()));
+                }
+            }
             open.retain(|member| member.is_open());
             space = space.saturating_sub(answered.bytes);
             // The next step has room for a whole round.
@@ -189,9 +200,7 @@ pub(super) fn answer_members<'a>(
             answered.add(member);
         } else {
             left_out.insert(key_of(member).clone());
-            if let Some(since) = place.refused_since() {
-                answered.waited = answered.waited.max(service.node.now() - since);
-            }
+            answered.waited = answered.waited.max(place.time_in_vain());
         }
     }
     answered.has_missed = !left_out.is_empty();
@@ -226,7 +235,12 @@ async fn run_singly(members: &mut [&mut Member], space: usize, service: &Service
             Ok(result) => {
                 service.reply(plan_of(member).shape.clone(), std::slice::from_ref(result))
             }
-            Err(failure) => service.failure_reply(failure.clone()),
+            Err(failure) => {
+                if matches!(failure.reason, FailureReason::NoQuorum | FailureReason::Timeout) {
+                    answered.failed_shards.entry(member.shard).or_insert_with(|| failure.clone());
+                }
+                service.failure_reply(failure.clone())
+            }
         };
         member.set_reply(reply);
         answered.add(member);

@@ -5,7 +5,7 @@
 //!
 //! | Module | Content |
 //! |---|---|
-//! | `packed`, `pause` | a pipeline of plain gets or sets, which needs no members; when not to pack |
+//! | `packed`, `pause` | plain gets or sets, which need no members; when not to pack them |
 //! | `member` | a command or a `MULTI`; the commands that end a step |
 //! | `order` | which members take effect together, and which in parallel |
 //! | `step`, `gets` | passes the lanes of a step to `commit`; runs the lane of gets |

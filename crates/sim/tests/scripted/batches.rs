@@ -1,4 +1,4 @@
-//! Connections that share batches of gets and sets, and do not suffer for each other (decision 108).
+//! Connections share batches of gets and sets, and none suffers for another (decision 108).
 
 use super::driver::{freeze_coordinator, quiet, run_for, start_with_executors};
 use super::{GROUP, leader, seconds};
@@ -230,4 +230,18 @@ fn commands_of_a_refused_batch_get_only_the_rest_of_its_time() {
     world.hosts[other].paused_until = world.now + seconds(100);
     world.run_until(end);
     assert!(answered.take().is_some_and(|replies| replies.iter().all(Result::is_err)));
+}
+
+#[test]
+fn long_pipeline_of_gets_without_a_leader_fails_after_one_timeout() {
+    let mut world = start_with_executors(1, quiet(3, 1));
+    let survivor = (leader(&world, GROUP).expect("a leader") + 1) % 3;
+    for host in (0..3).filter(|host| *host != survivor) {
+        world.kill(host, true);
+    }
+    run_for(&mut world, seconds(5));
+    let text = Vec::from_iter((0..1_000).map(|key| format!("GET k{key}"))).join("; ");
+    let (replies, time) = send_together(&mut world, survivor, &[&text], None).remove(0);
+    assert!(replies.len() == 1_000 && replies.iter().all(Result::is_err));
+    assert!(time < seconds(12), "{time:?}");
 }
