@@ -154,7 +154,6 @@ impl<'a> Connection<'a> {
     }
 
     /// Takes the next command straight from the input, if the pipeline can pack it.
-    #[inline]
     fn pack_next(&mut self, input: &mut &[u8]) -> bool {
         if self.pipeline.is_packing()
             && let Some(command) = self.reader.peek(input)

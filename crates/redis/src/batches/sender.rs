@@ -12,7 +12,7 @@ use flotilla_protocol::request::{Cause, Failure};
 use flotilla_types::wire::Reader;
 use flotilla_types::{Operation, Outcome, planted_bug};
 use futures_util::StreamExt;
-use futures_util::future::Either;
+use futures_util::future::{Either, LocalBoxFuture};
 use futures_util::stream::FuturesUnordered;
 use std::future::poll_fn;
 use std::rc::Rc;
@@ -27,10 +27,10 @@ enum Shared {
 
 impl Service {
     /// Never ends. It must run beside the connections of this service, as a task of its own.
-    pub async fn send_batches(&self) {
+    pub fn send_batches(&self) -> LocalBoxFuture<'_, ()> {
         let batches = &*self.batches;
         let mut in_flight = FuturesUnordered::new();
-        poll_fn(|cx| {
+        Box::pin(poll_fn(move |cx| {
             for list in [&batches.full, &batches.open] {
                 for unsent in list.borrow_mut().drain(..) {
                     in_flight.push(self.send_batch(unsent));
@@ -39,8 +39,7 @@ impl Service {
             batches.sender.set(Some(cx.waker().clone()));
             while let Poll::Ready(Some(())) = in_flight.poll_next_unpin(cx) {}
             Poll::Pending
-        })
-        .await
+        }))
     }
 
     /// Sends it at once. The future passes the answer to its connections.

@@ -80,6 +80,17 @@ impl Packed {
         })
     }
 
+    /// Shows operators that the commands run.
+    fn begin(&self, session: &mut Session<'_>) -> Kind {
+        let first = &self.commands[0];
+        let mut words = [&[][..]; Plain::WORDS_MAX];
+        for (at, word) in words[..first.word_count].iter_mut().enumerate() {
+            *word = first.word(at, &self.bytes);
+        }
+        session.tools.begin_plain(&words[..first.word_count]);
+        kind_of(&first.plain)
+    }
+
     fn clear(&mut self) {
         self.commands.clear();
         self.commands.shrink_to(KEPT_COMMANDS_MAX);
@@ -170,13 +181,7 @@ impl Pipeline<'_> {
         session: &mut Session<'_>,
         transport: &mut dyn Transport,
     ) -> Result<(), TransportError> {
-        let first = &self.packed.commands[0];
-        let words: [&[u8]; Plain::WORDS_MAX] = std::array::from_fn(|at| {
-            if at < first.word_count { first.word(at, &self.packed.bytes) } else { &[] }
-        });
-        session.tools.begin_plain(&words[..first.word_count]);
-        let kind = kind_of(&first.plain);
-
+        let kind = self.packed.begin(session);
         // The close of its client could end the batches of all others.
         let has_joined = !session.presence.is_closed() && self.join_batches(kind, session);
         if has_joined {
