@@ -82,7 +82,13 @@ pub(super) async fn follow(
             }
         }
         port.reconnect().await;
-        match port.interrupt(400 << port.below(7), writer.run()).await {
+        // A kill is a fault too. Each one loses the unfinished base that a lost file calls for.
+        let result = if port.is_ending.get() {
+            Some(writer.run().await)
+        } else {
+            port.interrupt(400 << port.below(7), writer.run()).await
+        };
+        match result {
             Some(Ok(())) => return Ok(()),
             Some(Err(Stop::Feed(FeedError::Failed(_)) | Stop::Displaced)) | None => {}
             Some(Err(Stop::Feed(error))) => return Err(error.to_string()),
