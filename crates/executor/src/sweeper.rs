@@ -11,8 +11,8 @@ use flotilla_gateway::requests;
 use flotilla_protocol::request::Failure;
 use flotilla_protocol::scan::{PageFill, ScanItem, ScanRequest};
 use flotilla_types::{
-    Change, Check, Expected, IdMap, Key, KeyRange, Mutation, Operation, Pages, Purpose, Slots,
-    Transaction, planted_bug,
+    Change, Check, Expected, IdMap, Key, KeyRange, Mutation, Operation, Pages, Purpose, ShardId,
+    Slots, Transaction, planted_bug,
 };
 use futures_util::future::{Either, join_all, select};
 use std::time::Duration;
@@ -24,24 +24,42 @@ const PARALLEL_MARKERS: u32 = 8;
 
 /// Never returns.
 pub(crate) async fn sweep(host: &dyn Host, stats: &Stats) {
-    let mut shards = IdMap::new();
+    let mut failed = IdMap::new();
     let mut garbage = host.garbage();
     loop {
-        let retry = if shards.is_empty() {
+        let retry = if failed.is_empty() {
             Box::pin(std::future::pending())
         } else {
             host.sleep_until(host.now() + RETRY_DELAY)
         };
-        if let Either::Left((found, _)) = select(&mut garbage, retry).await {
-            shards.extend(found);
+        let mut found = Vec::new();
+        if let Either::Left((shards, _)) = select(&mut garbage, retry).await {
+            found = shards;
             garbage = host.garbage();
         }
-        for (shard, slots) in std::mem::take(&mut shards) {
-            if sweep_slots(host, slots, stats).await.is_err() && host.leads(shard) {
-                shards.insert(shard, host.slots().slots_of(shard).unwrap_or(slots));
+        // A shard that fails must not stop its neighbors again.
+        let failed_again =
+            Vec::from_iter(found.extract_if(.., |(shard, _)| failed.contains_key(shard)));
+        failed.extend(failed_again);
+        let alone = std::mem::take(&mut failed).into_iter().map(|shard| vec![shard]);
+        for run in runs_of_neighbors(found).into_iter().chain(alone) {
+            let slots = Slots { start: run[0].1.start, end: run[run.len() - 1].1.end };
+            if sweep_slots(host, slots, stats).await.is_ok() {
+                continue;
+            }
+            for (shard, slots) in run.into_iter().filter(|(shard, _)| host.leads(*shard)) {
+                failed.insert(shard, host.slots().slots_of(shard).unwrap_or(slots));
             }
         }
     }
+}
+
+/// Neighbors share their scans. Otherwise the leader of many shards would wait two round trips for
+/// each, although most have no marker.
+fn runs_of_neighbors(mut shards: Vec<(ShardId, Slots)>) -> Vec<Vec<(ShardId, Slots)>> {
+    shards.sort_by_key(|(_, slots)| slots.start);
+    shards.dedup();
+    shards.chunk_by(|(_, low), (_, high)| low.end == high.start).map(<[_]>::to_vec).collect()
 }
 
 /// A marker that fails does not stop the others: its pages may be in another shard.
@@ -131,4 +149,17 @@ fn deletion(host: &dyn Host, marker: &ScanItem, keys: Vec<Key>) -> Transaction {
     let expected = Expected::Version(marker.version);
     transaction.checks.push(Check { key: marker.key.clone(), expected });
     transaction
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_neighbors_share_a_run() {
+        let shard = |id: u16| (ShardId(id.into()), Slots { start: 10 * id, end: 10 * id + 10 });
+        let runs = runs_of_neighbors([4, 1, 0, 7, 2, 1, 5].map(shard).into());
+        let expected = [&[0, 1, 2][..], &[4, 5], &[7]];
+        assert_eq!(runs, expected.map(|run| Vec::from_iter(run.iter().copied().map(shard))));
+    }
 }

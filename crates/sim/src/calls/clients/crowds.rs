@@ -37,9 +37,8 @@ pub(super) async fn step(first: &Client) {
                 members.iter_mut().enumerate().map(async |(number, (connection, model))| {
                     let writes = round == 0 || (round + 1 < ROUNDS && port.below(2) == 0);
                     let mut commands = draw(first, writes);
-                    // The keys of all members are in the shards of the rival's keys.
                     let line = |(key, value): &(usize, Option<String>)| {
-                        let key = format!("{{{name}/{}}}/{number}/{key}", ["a", "b"][key % 2]);
+                        let key = key_of(&name, number, *key);
                         let ttl = TTLS[port.below(TTLS.len() as u64) as usize];
                         value
                             .as_ref()
@@ -68,6 +67,15 @@ pub(super) async fn step(first: &Client) {
         };
         join(rival, crowd).await;
     }
+    // Each backup and each split of the run would copy them.
+    let keys = (0..clients.len()).flat_map(|number| (0..KEYS).map(move |key| (number, key)));
+    let deletes = keys.map(|(number, key)| words(&format!("DEL {}", key_of(&name, number, key))));
+    let _ = first.run(deletes.collect()).await;
+}
+
+/// The keys of all members are in the shards of the rival's keys.
+fn key_of(name: &str, member: usize, key: usize) -> String {
+    format!("{{{name}/{}}}/{member}/{key}", ["a", "b"][key % 2])
 }
 
 /// The key of each command, and the value of a set.
