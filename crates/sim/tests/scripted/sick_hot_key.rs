@@ -70,14 +70,15 @@ fn run(seed: u64, sickness: Sickness, kinds: &'static [&'static str]) -> Tally {
 }
 
 /// Returns the time of the slowest transaction.
-fn assert_no_errors(sickness: Sickness, loads: &[&'static [&'static str]]) -> Duration {
+fn assert_no_errors(seed: u64) -> Duration {
+    let slow = Sickness { syncs: DELAY, ..Sickness::default() };
+    let far = Sickness { distance: DELAY, ..Sickness::default() };
     let mut longest = Duration::ZERO;
-    for kinds in loads {
-        for seed in [2, 4] {
-            let tally = run(seed, sickness, kinds);
-            assert!(tally.errors.is_empty() && tally.successes > 50, "{sickness:?}: {tally:?}");
-            longest = longest.max(tally.longest);
-        }
+    for (sickness, kinds) in [slow, far].into_iter().flat_map(|one| LOADS.map(|kinds| (one, kinds)))
+    {
+        let tally = run(seed, sickness, kinds);
+        assert!(tally.errors.is_empty() && tally.successes > 50, "{seed}, {sickness:?}: {tally:?}");
+        longest = longest.max(tally.longest);
     }
     longest
 }
@@ -85,9 +86,10 @@ fn assert_no_errors(sickness: Sickness, loads: &[&'static [&'static str]]) -> Du
 #[test]
 #[ignore = "takes long"]
 fn transactions_on_a_hot_key_outlast_a_sick_leader() {
-    let slow = assert_no_errors(Sickness { syncs: DELAY, ..Sickness::default() }, &LOADS);
-    let far = assert_no_errors(Sickness { distance: DELAY, ..Sickness::default() }, &LOADS);
-    assert!(slow.max(far) > seconds(10), "the queues were too short to test anything");
+    let is_long = |seed| assert_no_errors(seed) > seconds(10);
+    // Whether a seed has such a wait changes with every message, so further ones are tried.
+    let has_long_wait = [2, 4].map(is_long).contains(&true) || (12..22).any(is_long);
+    assert!(has_long_wait, "the queues were too short to test anything");
 }
 
 /// Each node has the only replica of one shard, so the home of the victim never returns.

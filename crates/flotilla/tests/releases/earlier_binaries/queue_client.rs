@@ -34,7 +34,7 @@ impl QueueClient {
         cheap_writes::verify(redis, &name_for(self.node), self.rounds);
     }
 
-    /// Its queues use only commands whose replies survive a failover at format level 2 too. Each queue keeps
+    /// The replies of its queues survive a failover at format level 2 too. Each queue keeps
     /// some jobs, so that a repeated pop would take one.
     pub(super) fn run_round(&mut self) {
         let redis = self.connection.get_or_insert_with(|| Redis::at(self.node));
