@@ -67,6 +67,7 @@ impl Event {
             ValueType::Hash => EventClasses::HASH,
             ValueType::SortedSet => EventClasses::SORTED_SET,
             ValueType::Stream => EventClasses::STREAM,
+            ValueType::Json => EventClasses::MODULE,
         };
         Event::new(class, name)
     }

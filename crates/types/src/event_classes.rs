@@ -22,6 +22,8 @@ impl EventClasses {
     pub const EXPIRED: EventClasses = EventClasses(1 << 6);
     pub const EVICTED: EventClasses = EventClasses(1 << 7);
     pub const STREAM: EventClasses = EventClasses(1 << 8);
+    /// Redis has documents in a module.
+    pub const MODULE: EventClasses = EventClasses(1 << 9);
     pub const NEW_KEY: EventClasses = EventClasses(1 << 10);
     /// The channels that are named after keys.
     pub const KEYSPACE: EventClasses = EventClasses(1 << 11);
@@ -36,7 +38,7 @@ impl EventClasses {
         .union(Self::EXPIRED)
         .union(Self::KEYSPACE)
         .union(Self::KEYEVENT);
-    /// The letter `A`. It includes modules, which never have an event here.
+    /// The letter `A`.
     const ALL: EventClasses = EventClasses(Self::NEW_KEY.0 - 1);
 
     /// # Errors

@@ -106,6 +106,8 @@ pub enum Feature {
     ShardSetting,
     /// Entries raise the limits of a shard with many slots.
     LimitFactors,
+    /// Keys can hold JSON documents.
+    Documents,
 }
 
 impl Feature {
@@ -161,6 +163,7 @@ impl Feature {
             | Feature::BrakeReports
             | Feature::CountedPoints => 5,
             Feature::SizedCopies
+            | Feature::Documents
             | Feature::RoutedPops
             | Feature::ShardSetting
             | Feature::LimitFactors => 6,

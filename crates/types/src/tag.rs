@@ -6,7 +6,7 @@ use std::io;
 
 const HAS_PAGES: u8 = 8;
 
-/// All types except `String` are collections, and need format level 2.
+/// All types except `String` and `Json` are collections, and need format level 2.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum ValueType {
@@ -17,6 +17,8 @@ pub enum ValueType {
     Set = 3,
     SortedSet = 4,
     Stream = 5,
+    /// A document, as compact text. It has no pages, and needs `Feature::Documents`.
+    Json = 6,
 }
 
 /// How the value of a key is to be read.
@@ -29,16 +31,17 @@ pub struct Tag {
 
 impl ValueType {
     /// In the order of their numbers.
-    pub const ALL: [ValueType; 6] = [
+    pub const ALL: [ValueType; 7] = [
         ValueType::String,
         ValueType::Hash,
         ValueType::List,
         ValueType::Set,
         ValueType::SortedSet,
         ValueType::Stream,
+        ValueType::Json,
     ];
 
-    /// The reply to `TYPE`.
+    /// Its name in the HTTP API and in exports.
     pub fn name(self) -> &'static str {
         match self {
             ValueType::String => "string",
@@ -47,12 +50,29 @@ impl ValueType {
             ValueType::Set => "set",
             ValueType::SortedSet => "zset",
             ValueType::Stream => "stream",
+            ValueType::Json => "json",
         }
+    }
+
+    /// The reply to `TYPE`.
+    pub fn redis_name(self) -> &'static str {
+        if self == ValueType::Json { "ReJSON-RL" } else { self.name() }
+    }
+
+    /// Whether its value is a head with items.
+    pub fn is_collection(self) -> bool {
+        !matches!(self, ValueType::String | ValueType::Json)
     }
 
     /// Ignores case.
     pub fn from_name(name: &[u8]) -> Option<ValueType> {
         ValueType::ALL.into_iter().find(|known| name.eq_ignore_ascii_case(known.name().as_bytes()))
+    }
+
+    /// Ignores case.
+    pub fn from_redis_name(name: &[u8]) -> Option<ValueType> {
+        let has_name = |known: &ValueType| name.eq_ignore_ascii_case(known.redis_name().as_bytes());
+        ValueType::ALL.into_iter().find(has_name)
     }
 }
 
@@ -66,6 +86,14 @@ impl Tag {
 
     pub fn is_string(self) -> bool {
         self.value_type == ValueType::String
+    }
+
+    pub fn is_collection(self) -> bool {
+        self.value_type.is_collection()
+    }
+
+    pub fn is_document(self) -> bool {
+        self.value_type == ValueType::Json
     }
 
     /// Below 16, and 0 for a string.

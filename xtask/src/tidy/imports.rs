@@ -13,6 +13,7 @@ const DEPENDENCIES: &[(&str, &str)] = &[
     ("consensus", "types"),
     ("storage", "types"),
     ("client", "types api"),
+    ("json", ""),
     ("lua", "api"),
     ("protocol", "types consensus"),
     ("commands", "types api lua"),

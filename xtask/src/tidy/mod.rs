@@ -23,6 +23,7 @@ const DETERMINISTIC: &[&str] = &[
     "state-machine",
     "node",
     "api",
+    "json",
     "lua",
     "commands",
     "storage",

@@ -55,7 +55,7 @@ pub fn summarize(tag: Tag, head: &Bytes) -> Result<Summary, DecodeError> {
     let items = head.inline_items();
     let items = match tag.value_type {
         _ if tag.has_pages => None,
-        ValueType::String | ValueType::Stream => None,
+        ValueType::String | ValueType::Json | ValueType::Stream => None,
         ValueType::Hash => Some(Items::Hash(hash::inline_fields(&head)?)),
         ValueType::List => Some(Items::List(items.map(|item| item.value).collect())),
         ValueType::Set => Some(Items::Set(items.map(|item| item.key).collect())),

@@ -28,7 +28,7 @@ impl Cursor {
     /// `None` for a string.
     pub fn start(value_type: ValueType) -> Option<Cursor> {
         Some(match value_type {
-            ValueType::String => return None,
+            ValueType::String | ValueType::Json => return None,
             ValueType::Hash => Cursor::Hash(0),
             ValueType::List => Cursor::List(0),
             ValueType::Set => Cursor::Set(0),

@@ -124,6 +124,7 @@ pub fn parse_items(value_type: ValueType, json: &str) -> Result<Vec<Item>, Strin
     parse_list("items", json, ITEMS_MAX, |object| {
         Ok(match value_type {
             ValueType::String => return Err("a string has no items".to_owned()),
+            ValueType::Json => return Err("a document has no items".to_owned()),
             ValueType::Hash => Item::Hash {
                 field: object.bytes("field")?,
                 value: object.bytes("value")?,

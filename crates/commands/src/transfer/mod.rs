@@ -88,7 +88,7 @@ fn add_command(key: &Bytes, value_type: ValueType, items: &[Item]) -> Option<Vec
         }
     }
     let name = match value_type {
-        ValueType::String => return None,
+        ValueType::String | ValueType::Json => return None,
         ValueType::Hash if deadline.is_some() => "HSETEX",
         ValueType::Hash => "HSET",
         ValueType::List => "RPUSH",

@@ -1,0 +1,181 @@
+//! Paths, in both syntaxes of Redis.
+//!
+//! A path that is `$`, or begins with `$.` or `$[`, is a JSONPath. Any other is a *legacy* path,
+//! such as `.`, `.a.b` or `a[0]`. Both select in the same way, but commands answer a legacy path
+//! with one value instead of a list.
+
+mod parse;
+mod select;
+
+use crate::{Error, STEPS_MAX, Value};
+use regex_lite::Regex;
+use select::Walk;
+
+/// The position of a value in each array or object around it, from the root inward.
+pub type Location = Vec<u32>;
+
+/// The steps that remembering a match costs, besides one for each level of its [`Location`].
+const STEPS_PER_MATCH: usize = 8;
+
+#[derive(Clone, Debug)]
+pub struct Path {
+    segments: Vec<Segment>,
+    is_legacy: bool,
+}
+
+#[derive(Clone, Debug)]
+struct Segment {
+    /// After `..`, the selectors apply to the value and to all values in it.
+    is_recursive: bool,
+    selectors: Vec<Selector>,
+}
+
+#[derive(Clone, Debug)]
+enum Selector {
+    Name(String),
+    /// A negative one counts from the end, as do the bounds of a slice.
+    Index(i64),
+    Slice {
+        start: Option<i64>,
+        end: Option<i64>,
+        step: usize,
+    },
+    All,
+    Filter(Box<Filter>),
+}
+
+#[derive(Clone, Debug)]
+enum Filter {
+    Any(Vec<Filter>),
+    All(Vec<Filter>),
+    Not(Box<Filter>),
+    Exists(Operand),
+    Compare(Operand, Comparison, Operand),
+    Matches(Operand, Pattern),
+}
+
+#[derive(Clone, Debug)]
+enum Operand {
+    Literal(Value),
+    /// A path that begins with `@`.
+    Current(Vec<Segment>),
+    /// A path that begins with `$`.
+    Root(Vec<Segment>),
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Comparison {
+    Equal,
+    NotEqual,
+    Less,
+    LessOrEqual,
+    Greater,
+    GreaterOrEqual,
+}
+
+#[derive(Clone, Debug)]
+enum Pattern {
+    Fixed(Regex),
+    /// The document contains the regular expression.
+    Selected(Operand),
+}
+
+/// The steps that selections may still take. Their results need at most 8 bytes for each step.
+#[derive(Debug)]
+pub struct Work {
+    steps_left: usize,
+}
+
+impl Default for Work {
+    fn default() -> Work {
+        Work::of(STEPS_MAX)
+    }
+}
+
+impl Work {
+    pub fn of(steps: usize) -> Work {
+        Work { steps_left: steps }
+    }
+
+    pub fn steps_left(&self) -> usize {
+        self.steps_left
+    }
+
+    fn spend(&mut self, steps: usize) -> Result<(), Error> {
+        self.steps_left = self.steps_left.checked_sub(steps).ok_or(Error::TooMuchWork)?;
+        Ok(())
+    }
+}
+
+impl Path {
+    /// # Errors
+    /// If the text is not a path, or exceeds a limit.
+    pub fn parse(text: &[u8]) -> Result<Path, Error> {
+        parse::path(text)
+    }
+
+    pub fn is_legacy(&self) -> bool {
+        self.is_legacy
+    }
+
+    pub fn is_root(&self) -> bool {
+        self.segments.is_empty()
+    }
+
+    /// Whether it has only single names and indexes, and so selects at most one value.
+    pub fn is_static(&self) -> bool {
+        self.segments.iter().all(|segment| {
+            !segment.is_recursive
+                && matches!(segment.selectors[..], [Selector::Name(_) | Selector::Index(_)])
+        })
+    }
+
+    /// The path of the parent and the last name, if this path is static and ends with a name.
+    pub fn split_last_name(&self) -> Option<(Path, &str)> {
+        let (last, parent) = self.segments.split_last()?;
+        match &last.selectors[..] {
+            [Selector::Name(name)] if self.is_static() => {
+                Some((Path { segments: parent.to_vec(), is_legacy: self.is_legacy }, name))
+            }
+            _ => None,
+        }
+    }
+
+    /// The selected values. With `..`, outer matches come before inner ones.
+    ///
+    /// # Errors
+    /// If that takes more than [`STEPS_MAX`] steps.
+    pub fn select<'a>(&self, root: &'a Value) -> Result<Vec<&'a Value>, Error> {
+        self.select_within(root, &mut Work::default())
+    }
+
+    /// Like [`Path::select`].
+    ///
+    /// # Errors
+    /// If `work` has too few steps.
+    pub fn select_within<'a>(
+        &self,
+        root: &'a Value,
+        work: &mut Work,
+    ) -> Result<Vec<&'a Value>, Error> {
+        let mut values = Vec::new();
+        Walk::new(root, work).follow(&self.segments, root, &mut |value, _| {
+            values.push(value);
+            STEPS_PER_MATCH
+        })?;
+        Ok(values)
+    }
+
+    /// The locations of the values that [`Path::select`] returns.
+    ///
+    /// # Errors
+    /// If `work` has too few steps.
+    pub fn locate(&self, root: &Value, work: &mut Work) -> Result<Vec<Location>, Error> {
+        let mut locations = Vec::new();
+        Walk::new(root, work).follow(&self.segments, root, &mut |_, location| {
+            locations.push(location.to_vec());
+            STEPS_PER_MATCH + location.len()
+        })?;
+        Ok(locations)
+    }
+}

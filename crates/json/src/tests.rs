@@ -1,0 +1,166 @@
+use crate::*;
+use proptest::prelude::*;
+use proptest::test_runner::{Config, RngSeed};
+
+const SHOP: &str = r#"{"name":"shop","limit":10,"a b":1,"$x":2,"books":[
+    {"title":"Ant","price":8.5,"tags":["x"]},{"title":"bee","price":10,"isbn":null},
+    {"title":"Cat","price":22,"like":"^C"}],"bike":{"price":19}}"#;
+
+fn parse(text: &str) -> Result<Value, Error> {
+    Value::parse(text.as_bytes())
+}
+
+fn select(path: &str, document: &str) -> Result<String, Error> {
+    let document = parse(document)?;
+    let values = Path::parse(path.as_bytes())?.select(&document)?;
+    Ok(values.into_iter().map(Value::to_text).collect::<Vec<_>>().join(" "))
+}
+
+fn nested(depth: usize) -> String {
+    "[".repeat(depth) + &"]".repeat(depth)
+}
+
+#[test]
+fn text_keeps_order_integers_and_floats() {
+    for text in [
+        r#"{"z":1,"a":[true,null,{}],"m":"é\n\"\u0000"}"#,
+        "[-9223372036854775808,18446744073709551615,1.0,-0.0,0.1,5e-324]",
+        "[0.21291890726713458,0.9577979999999999,2.2250738585072014e-308]",
+    ] {
+        assert_eq!(parse(text).unwrap().to_text(), text);
+    }
+    assert_eq!(parse(" [ 1E2 , \"\\ud83d\\ude00\" ] ").unwrap().to_text(), "[100.0,\"😀\"]");
+}
+
+#[test]
+fn repeated_name_keeps_first_position_and_last_value() {
+    assert_eq!(parse(r#"{"b":1,"a":2,"b":3,"b":4}"#).unwrap().to_text(), r#"{"b":4,"a":2}"#);
+}
+
+#[test]
+fn invalid_text_names_its_offset() {
+    for (text, at) in [("", 0), ("[1,]", 3), ("{a:1}", 1), ("01", 1), ("1e999", 0), ("\"\\é", 4)] {
+        assert!(matches!(parse(text), Err(Error::Syntax { offset, .. }) if offset == at), "{text}");
+    }
+}
+
+#[test]
+fn documents_end_at_their_limits() {
+    assert_eq!(parse(&nested(DEPTH_MAX)).unwrap().size().check(), Ok(()));
+    assert_eq!(parse(&nested(DEPTH_MAX + 1)), Err(Error::TooDeep));
+    let zeros = |count: usize| format!("[{}0]", "0,".repeat(count - 1));
+    assert_eq!(parse(&zeros(VALUES_MAX - 1)).unwrap().size().values, VALUES_MAX);
+    assert_eq!(parse(&zeros(VALUES_MAX)), Err(Error::TooManyValues));
+    assert_eq!(compact(b"[ 1]", 4), Ok(b"[1]".to_vec()));
+    assert_eq!(compact(b"[ 1]", 3), Err(Error::TooLarge(3)));
+    assert_eq!(compact(b"1e3", 3), Err(Error::TooLarge(3)));
+}
+
+#[test]
+fn layout_indents_all_but_empty_values() {
+    let mut out = Vec::new();
+    let layout = Layout { indent: b">", newline: b"|", space: b"_" };
+    parse(r#"{"a":[1,{}],"b":[]}"#).unwrap().write(&mut out, layout, 100).unwrap();
+    assert_eq!(out, br#"{|>"a":_[|>>1,|>>{}|>],|>"b":_[]|}"#);
+}
+
+#[test]
+fn paths_select_values_in_order() {
+    for (path, expected) in [
+        ("$.name", r#""shop""#),
+        ("name", r#""shop""#),
+        (".books[-1].price", "22"),
+        ("['a b']", "1"),
+        ("$x", "2"),
+        ("$.[\"limit\", '$x']", "10 2"),
+        ("$..price", "8.5 10 22 19"),
+        ("$.bike.*", "19"),
+        ("$.books[2,0,7,-9].price", "22 8.5"),
+        ("$.books[:2].price", "8.5 10"),
+        ("$.books[-2:].price", "10 22"),
+        ("$.books[::2].price", "8.5 22"),
+        ("$.books[2:1]", ""),
+        ("$..[0][0]", ""),
+        ("$.books[?(@.price<10)].price", "8.5"),
+        ("$.books[?@.price == 10.0].price", "10"),
+        ("$.books[?(@.price >= $.limit && @.title != 'Cat')].price", "10"),
+        ("$.books[?(@.isbn || @.tags == [\"x\"] && @.price > 8)].price", "8.5 10"),
+        ("$.books[?(!(@.isbn == null))].price", "8.5 22"),
+        ("$.books[?(@.missing != 1)]", ""),
+        ("$.books[?(@.title =~ '(?i)^[ab]\\w')].price", "8.5 10"),
+        ("$.books[?(@.title =~ @.like)].price", "22"),
+        ("$..[?(@.price > 15)].price", "19 22"),
+    ] {
+        assert_eq!(select(path, SHOP).as_deref(), Ok(expected), "{path}");
+    }
+    assert_eq!(select(".", "1"), select("$", "1"));
+}
+
+#[test]
+fn invalid_paths_are_refused() {
+    for path in ["", "$.", "$..", "$[", "$[]", "$[a]", "$['a", "$[::0]", "a b", "$[?(@ =~ '(')]"] {
+        assert!(matches!(select(path, "1"), Err(Error::PathSyntax { .. })), "{path}");
+    }
+}
+
+#[test]
+fn paths_end_at_their_limits() {
+    for path in [
+        "a".repeat(PATH_BYTES_MAX + 1),
+        format!("$[?{}@]", "!".repeat(PATH_NESTING_MAX)),
+        format!("$[?{}@]", "@=~'a'||".repeat(PATTERNS_MAX + 1)),
+    ] {
+        assert!(matches!(select(&path, "1"), Err(Error::PathTooLarge { .. })), "{path}");
+    }
+    let deepest = nested(DEPTH_MAX);
+    assert_eq!(select(&format!("${}.a", "..*".repeat(9)), &deepest), Err(Error::TooMuchWork));
+    // Each filter begins again at the root, so this path needs the largest stack.
+    let descent = format!("${}[?", "[0]".repeat(DEPTH_MAX - 2));
+    let path = descent.repeat(PATH_NESTING_MAX) + "@" + &"]".repeat(PATH_NESTING_MAX);
+    assert_eq!(select(&path, &deepest).as_deref(), Ok("[]"));
+}
+
+#[test]
+fn locations_lead_to_the_selected_values() {
+    let mut document = parse(SHOP).unwrap();
+    let path = Path::parse(b"$..*").unwrap();
+    let values: Vec<Value> = path.select(&document).unwrap().into_iter().cloned().collect();
+    let locations = path.locate(&document, &mut Work::default()).unwrap();
+    assert_eq!(locations.len(), document.size().values - 1);
+    for (location, value) in locations.iter().zip(&values) {
+        assert_eq!(document.at_mut(location).unwrap(), value);
+    }
+}
+
+proptest! {
+    #![proptest_config(Config {
+        cases: 4_000,
+        rng_seed: RngSeed::Fixed(1),
+        failure_persistence: None,
+        ..Config::default()
+    })]
+
+    #[test]
+    fn parser_agrees_with_serde_json(tokens in prop::collection::vec(prop::sample::select(&[
+        "[", "]", "{", "}", ",", ":", "\"", "\"a\":", "\\", "u00e9", "0", "12", "-", ".5", "e",
+        "true", "null", " ", "\n", "é",
+    ][..]), 0..7)) {
+        let text = tokens.concat();
+        let theirs = serde_json::from_str::<serde_json::Value>(&text).ok();
+        let ours = parse(&text).ok();
+        prop_assert_eq!(ours.is_some(), theirs.is_some());
+        if let (Some(ours), Some(theirs)) = (ours, theirs) {
+            prop_assert_eq!(ours.type_name() == "integer", theirs.is_i64() || theirs.is_u64());
+            prop_assert!(ours.size().memory_bytes() <= memory_bytes_to_parse(text.as_bytes()));
+            prop_assert!(!theirs.is_string() || ours.to_text() == theirs.to_string());
+        }
+    }
+
+    #[test]
+    fn floats_survive_printing(bits: u64) {
+        let float = f64::from_bits(bits);
+        prop_assume!(float.is_finite());
+        let value = Value::Number(Number::Float(float));
+        prop_assert_eq!(parse(&value.to_text()), Ok(value));
+    }
+}
