@@ -209,6 +209,12 @@ crate::listed_enum! {
         ForgottenRemovalsIgnored,
         /// The removal of a row that had expired before `WATCH` counts as a write.
         VersionOfRemovalNoted,
+        /// A search trusts the views of its first round.
+        SearchInOneRound,
+        /// A search only asks whether a second reading of each shard would be equal.
+        SearchComparesResults,
+        /// A search checks the new values of writes, but not the ones that they replace.
+        SearchChecksOnlyNewValues,
         /// The store of one replica loses a row. Not a bug of the node, which must repair it.
         RowLost,
         /// A row of one replica and its checksum change. The node must repair this too.

@@ -108,6 +108,8 @@ pub enum Feature {
     LimitFactors,
     /// Keys can hold JSON documents.
     Documents,
+    /// Indexes have definitions, and leaders keep views for searches.
+    Search,
 }
 
 impl Feature {
@@ -164,6 +166,7 @@ impl Feature {
             | Feature::CountedPoints => 5,
             Feature::SizedCopies
             | Feature::Documents
+            | Feature::Search
             | Feature::RoutedPops
             | Feature::ShardSetting
             | Feature::LimitFactors => 6,

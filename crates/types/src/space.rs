@@ -30,6 +30,8 @@ pub enum Purpose {
     Events = 9,
     /// Stands for a name that no key can have. No such row exists.
     Invalid = 10,
+    /// The definition of an index. Needs `Feature::Search`.
+    Index = 11,
 }
 
 impl Space {

@@ -12,6 +12,7 @@ const DEPENDENCIES: &[(&str, &str)] = &[
     ("api", "types"),
     ("consensus", "types"),
     ("storage", "types"),
+    ("search", "types json"),
     ("client", "types api"),
     ("json", ""),
     ("lua", "api"),
@@ -24,8 +25,8 @@ const DEPENDENCIES: &[(&str, &str)] = &[
     ("feed", "types protocol gateway"),
     ("state-machine", "types storage protocol control"),
     ("input", "types api commands feed"),
-    ("node", "types consensus storage protocol control state-machine"),
-    ("redis", "types api protocol commands gateway executor feed"),
+    ("node", "types search consensus storage protocol control state-machine"),
+    ("redis", "types api search protocol commands gateway executor feed"),
     ("host", "types storage protocol node"),
     (
         "sim",
@@ -67,7 +68,7 @@ const DEPENDENCIES: &[(&str, &str)] = &[
     (
         "fuzzing",
         "types api storage lua protocol commands control state-machine input node redis network \
-         feed http transfer",
+         search feed http transfer",
     ),
     ("harness", "types api client protocol commands local-cluster sim load transfer"),
 ];

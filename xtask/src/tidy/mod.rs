@@ -26,6 +26,7 @@ const DETERMINISTIC: &[&str] = &[
     "json",
     "lua",
     "commands",
+    "search",
     "storage",
 ];
 /// These must be deterministic too, but they have futures.

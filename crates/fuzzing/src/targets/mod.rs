@@ -9,6 +9,7 @@ mod lua;
 mod node;
 mod pubsub;
 mod redis;
+mod search;
 mod server;
 mod storage;
 
@@ -25,6 +26,9 @@ pub const TARGETS: &[Target] = &[
     Target { name: "redis", run: redis::commands, seeds: redis::commands_seeds },
     Target { name: "redis_reply", run: redis::reply, seeds: redis::reply_seeds },
     Target { name: "client_query", run: redis::client_query, seeds: redis::client_query_seeds },
+    Target { name: "index_definition", run: search::definition, seeds: search::definition_seeds },
+    Target { name: "search_query", run: search::query, seeds: search::query_seeds },
+    Target { name: "search_hash", run: search::hash, seeds: search::hash_seeds },
     Target { name: "lua_script", run: lua::script, seeds: lua::script_seeds },
     Target { name: "lua_cjson", run: lua::cjson, seeds: lua::cjson_seeds },
     Target { name: "lua_cmsgpack", run: lua::cmsgpack, seeds: lua::cmsgpack_seeds },

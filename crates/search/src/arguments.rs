@@ -1,0 +1,91 @@
+//! Reads the words of a command from left to right.
+
+use crate::Error;
+use crate::error::shown;
+use bytes::Bytes;
+
+/// The memory of a word besides its bytes.
+const WORD_BYTES: usize = 4;
+
+/// Each function names the option in its error.
+pub(crate) struct Arguments<'a>(&'a [Bytes]);
+
+impl<'a> Arguments<'a> {
+    pub(crate) fn new(words: &'a [Bytes]) -> Arguments<'a> {
+        Arguments(words)
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        self.0.iter().map(|word| WORD_BYTES + word.len()).sum()
+    }
+
+    pub(crate) fn rest(&self) -> &'a [Bytes] {
+        self.0
+    }
+
+    /// The next word in upper case.
+    pub(crate) fn keyword(&mut self) -> Option<String> {
+        self.0.split_off_first().map(|word| keyword(word))
+    }
+
+    /// Skips the next word if it is this keyword.
+    pub(crate) fn skip(&mut self, keyword: &str) -> bool {
+        let is_next = self.0.first().is_some_and(|word| is(word, keyword));
+        if is_next {
+            self.0 = &self.0[1..];
+        }
+        is_next
+    }
+
+    pub(crate) fn value(&mut self, option: &str) -> Result<&'a Bytes, Error> {
+        self.0.split_off_first().ok_or_else(|| Error::new(format!("{option} lacks an argument")))
+    }
+
+    pub(crate) fn count(&mut self, option: &str) -> Result<usize, Error> {
+        let word = self.value(option)?;
+        parse_count(word).ok_or_else(|| invalid(option, word, "a whole number from 0"))
+    }
+
+    /// A count, and so many words.
+    pub(crate) fn list(&mut self, option: &str) -> Result<&'a [Bytes], Error> {
+        let count = self.count(option)?;
+        self.0.split_off(..count).ok_or_else(|| {
+            Error::new(format!("{option} announces {count} arguments, but fewer follow"))
+        })
+    }
+
+    /// Only English has a stemmer.
+    pub(crate) fn language(&mut self) -> Result<(), Error> {
+        let language = self.value("LANGUAGE")?;
+        if is(language, "english") {
+            return Ok(());
+        }
+        Err(Error::unsupported(format!("LANGUAGE {}", shown(language))))
+    }
+}
+
+pub(crate) fn is(word: &[u8], keyword: &str) -> bool {
+    word.eq_ignore_ascii_case(keyword.as_bytes())
+}
+
+pub(crate) fn keyword(word: &[u8]) -> String {
+    shown(word).to_ascii_uppercase()
+}
+
+pub(crate) fn invalid(option: &str, word: &[u8], expected: &str) -> Error {
+    Error::new(format!("invalid {option} '{}': expected {expected}", shown(word)))
+}
+
+pub(crate) fn parse_count(word: &[u8]) -> Option<usize> {
+    str::from_utf8(word).ok()?.parse().ok()
+}
+
+/// It may be infinite, but is never NaN.
+pub(crate) fn parse_number(word: &[u8]) -> Option<f64> {
+    str::from_utf8(word).ok()?.parse().ok().filter(|number: &f64| !number.is_nan())
+}
+
+/// A factor of a score.
+pub(crate) fn parse_weight(word: &[u8]) -> Option<f64> {
+    parse_number(word).filter(|weight| weight.is_finite() && *weight >= 0.0)
+}

@@ -1,0 +1,137 @@
+//! The names and values that a reply has for each document.
+
+use crate::arguments::Arguments;
+use crate::document::Location;
+use crate::error::shown;
+use crate::fields::Fields;
+use crate::limits::{CONTENT_BYTES_MAX, FIELDS_MAX};
+use crate::query::Query;
+use crate::request::Column;
+use crate::{Error, Schema, Search};
+use borsh::{BorshDeserialize, BorshSerialize};
+use bytes::Bytes;
+use flotilla_types::{Key, ValueType};
+
+/// The memory of a name and its value in a reply, besides their bytes.
+const PAIR_BYTES: usize = 96;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct Content(pub Vec<(Bytes, Bytes)>);
+
+/// What `RETURN` and `NOCONTENT` ask for.
+#[derive(Debug)]
+pub(crate) enum Returned {
+    Nothing,
+    All,
+    /// With their names in the reply.
+    Listed(Vec<(Bytes, Source)>),
+}
+
+#[derive(Debug)]
+pub(crate) enum Source {
+    Column(Column),
+    /// A value outside of the schema.
+    Other(Location),
+}
+
+impl Content {
+    pub fn bytes(&self) -> usize {
+        self.0.iter().map(|(name, value)| PAIR_BYTES + name.len() + value.len()).sum()
+    }
+}
+
+impl Returned {
+    pub(crate) fn parse(words: &[Bytes], schema: &Schema, query: &Query) -> Result<Self, Error> {
+        let mut arguments = Arguments::new(words);
+        let mut listed: Vec<(Bytes, Source)> = Vec::new();
+        while !arguments.rest().is_empty() {
+            let word = arguments.value("RETURN")?;
+            let name = if arguments.skip("AS") { arguments.value("AS")? } else { word };
+            let source = match Column::named(word, schema, query) {
+                Some(column) => Source::Column(column),
+                // Clients also list names that no document has.
+                None if schema.value_type == ValueType::Json && !word.starts_with(b"$") => continue,
+                None => Source::Other(Location::parse(word, schema.value_type)?),
+            };
+            if listed.len() == FIELDS_MAX {
+                return Err(Error::over_limit("RETURN", FIELDS_MAX, "fields"));
+            }
+            if listed.iter().all(|(other, _)| other != name) {
+                listed.push((name.clone(), source));
+            }
+        }
+        Ok(if words.is_empty() { Returned::Nothing } else { Returned::Listed(listed) })
+    }
+}
+
+impl Search<'_> {
+    pub(crate) fn content(&self, key: &Key, fields: &Fields) -> Result<Content, Error> {
+        let mut content = Content::default();
+        let mut bytes = 0;
+        let mut add = |name: &Bytes, value: Option<Bytes>| {
+            let Some(value) = value else { return Ok(()) };
+            bytes += name.len() + value.len();
+            if bytes > CONTENT_BYTES_MAX {
+                let subject = format!("the content of {}", shown(key.as_bytes()));
+                return Err(Error::over_limit(subject, CONTENT_BYTES_MAX, "bytes"));
+            }
+            content.0.push((name.clone(), value));
+            Ok(())
+        };
+        match &self.returned {
+            Returned::Nothing => {}
+            Returned::Listed(listed) => {
+                for (name, source) in listed {
+                    let value = match source {
+                        Source::Column(column) => self.shown_value(*column, fields),
+                        Source::Other(location) => fields.document().shown_value(location),
+                    };
+                    add(name, value)?;
+                }
+            }
+            Returned::All => {
+                let leading = self.leading_values(fields);
+                for (name, value) in &leading {
+                    add(name, Some(value.clone()))?;
+                }
+                for (name, value) in fields.document().whole() {
+                    if leading.iter().all(|(other, _)| *other != name) {
+                        add(&name, Some(value))?;
+                    }
+                }
+            }
+        }
+        Ok(content)
+    }
+
+    /// As in Redis, the named distances and the field of `SORTBY` precede a whole document.
+    fn leading_values(&self, fields: &Fields) -> Vec<(Bytes, Bytes)> {
+        let mut columns: Vec<_> = self
+            .query
+            .named_distances()
+            .map(|(position, name)| (name, Column::Distance(position)))
+            .collect();
+        if let Some(column @ Column::Field(field)) = self.sort_by {
+            columns.push((&self.schema.fields[field].name, column));
+        }
+        let with_value =
+            |(name, column): (&Bytes, _)| Some((name.clone(), self.shown_value(column, fields)?));
+        columns.into_iter().filter_map(with_value).collect()
+    }
+
+    fn shown_value(&self, column: Column, fields: &Fields) -> Option<Bytes> {
+        match column {
+            Column::Field(field) => {
+                fields.document().shown_value(&self.schema.fields[field].location)
+            }
+            Column::Distance(position) => self.query.distance(position, fields).map(show_distance),
+        }
+    }
+}
+
+/// With 12 significant digits, as in Redis.
+fn show_distance(distance: f64) -> Bytes {
+    let rounded: f64 = format!("{distance:.11e}").parse().expect("it was a number before");
+    let is_plain = rounded == 0.0 || (1e-4..1e17).contains(&rounded.abs());
+    if is_plain { rounded.to_string().into() } else { format!("{rounded:e}").into() }
+}

@@ -1,0 +1,44 @@
+//! Finds hashes and documents by their content (decision 112). This crate has no I/O and no clock.
+//!
+//! [`Schema::parse`] reads the arguments of `FT.CREATE`, and [`Search::parse`] those of
+//! `FT.SEARCH`. The client's node sends both to the leaders in a [`Task`]. They run it on a view of
+//! their [`Rows`], one short step at a time, and a [`Ranking`] merges their answers.
+//!
+//! | Module | Content |
+//! |---|---|
+//! | `arguments`, `error`, `limits` | reads the words of a command; why they are refused |
+//! | `schema`, `request` | `FT.CREATE`; the options of `FT.SEARCH` |
+//! | `query` | the query language, and the one function that decides whether a document matches |
+//! | `document`, `hash`, `fields` | a stored value; the pages of a hash; the values of its fields |
+//! | `text`, `place`, `vector` | words and their stems; distances on Earth, and between vectors |
+//! | `score`, `ranking`, `content` | BM25; sorting and paging; the values in a reply |
+//! | `task` | the steps that a shard's leader runs |
+
+mod arguments;
+mod content;
+mod document;
+mod error;
+mod fields;
+mod hash;
+pub mod limits;
+mod place;
+mod query;
+mod ranking;
+mod request;
+mod schema;
+mod score;
+mod task;
+#[cfg(test)]
+mod tests;
+mod text;
+mod vector;
+
+pub use content::Content;
+pub use error::{Error, GUIDE};
+pub use hash::WantedPage;
+pub use ranking::{Hit, Ranking, SortValue};
+pub use request::Search;
+pub use schema::{Field, Kind, Schema};
+pub use score::Statistics;
+pub use task::{Answer, Changes, Listing, Rows, Scan, Scanned, Step, Task, Write};
+pub use vector::{Metric, Precision, VectorFormat};

@@ -1,0 +1,29 @@
+//! The limits of definitions and searches (docs/reference/search.md).
+
+use std::time::Duration;
+
+/// The arguments of `FT.CREATE`. Each step of a search carries them.
+pub const DEFINITION_BYTES_MAX: usize = 64 << 10;
+pub const PREFIXES_MAX: usize = 64;
+/// Of a schema, and of `RETURN`.
+pub const FIELDS_MAX: usize = 1_024;
+pub const DIMENSIONS_MAX: usize = 32_768;
+
+/// The arguments of `FT.SEARCH`, with its vectors.
+pub const SEARCH_BYTES_MAX: usize = 512 << 10;
+/// Words, ranges and the like. The whole tags in one pair of braces count as one.
+pub const CONDITIONS_MAX: usize = 1_024;
+/// Bounds all recursion.
+pub const DEPTH_MAX: usize = 64;
+pub const QUERY_VECTORS_MAX: usize = 8;
+/// The sum of both numbers of `LIMIT`, and the number of `KNN`.
+pub const RESULTS_MAX: usize = 1_000_000;
+
+/// A search reads each hash whole.
+pub const HASH_BYTES_MAX: usize = 8 << 20;
+/// The returned values of one document.
+pub const CONTENT_BYTES_MAX: usize = 16 << 20;
+
+pub const TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
+/// A view keeps old rows in memory and on disk for this long.
+pub const TIMEOUT_MAX: Duration = Duration::from_secs(60);

@@ -1,0 +1,456 @@
+//! Parses dialect 2 of the query language, and checks a query against its schema.
+//!
+//! ```text
+//! query     = union ["=>[" "KNN" count field vector {option} "]" [attributes]]
+//! union     = all {"|" all}
+//! all       = unit {unit}
+//! unit      = ("-" | "~") unit | primary [attributes]
+//! primary   = "(" union ")" | "*" | word | phrase | "ismissing(" field ")"
+//!           | field {"|" name} ":" (unit | "{" tags "}" | "[" range "]") | field operator number
+//! ```
+
+use super::pattern::Pattern;
+use super::scanner::{Scanner, Starred, number_length};
+use super::{Distance, Form, Nearest, Node, Query, Settings, Term};
+use crate::arguments::{invalid, keyword, parse_count, parse_weight};
+use crate::error::shown;
+use crate::limits::{CONDITIONS_MAX, DEPTH_MAX, QUERY_VECTORS_MAX, RESULTS_MAX};
+use crate::place::{Place, meters_of_unit};
+use crate::text::{Words, lower_case, normalize, stem, word_length};
+use crate::{Error, Field, Kind, Schema};
+use bytes::Bytes;
+use std::collections::BTreeSet;
+use std::ops::Bound::{self, Excluded, Included, Unbounded};
+use std::rc::Rc;
+
+/// `None` stands for a part that has only stopwords. It is left out.
+type Parsed = Result<Option<Node>, Error>;
+
+struct Parser<'a> {
+    scanner: Scanner<'a>,
+    schema: &'a Schema,
+    is_verbatim: bool,
+    /// The fields in which words are looked for at this place.
+    text_fields: Rc<[usize]>,
+    depth: usize,
+    query: Query,
+}
+
+pub(super) fn parse(text: &[u8], schema: &Schema, settings: &Settings) -> Result<Query, Error> {
+    let is_text = |field: &Field| matches!(field.kind, Kind::Text { .. }) && field.is_indexed;
+    let mut parser = Parser {
+        scanner: Scanner::new(text, settings),
+        schema,
+        is_verbatim: settings.is_verbatim,
+        text_fields: (0..schema.fields.len()).filter(|at| is_text(&schema.fields[*at])).collect(),
+        depth: 0,
+        query: Query {
+            root: Node::Nothing,
+            terms: Vec::new(),
+            distances: Vec::new(),
+            nearest: None,
+            conditions: 0,
+        },
+    };
+    if !parser.scanner.peek().is_empty() {
+        parser.query.root = parser.union()?.unwrap_or(Node::Nothing);
+    }
+    if parser.scanner.skip_pair("=>", "[") {
+        parser.nearest()?;
+    }
+    if !parser.scanner.peek().is_empty() {
+        return Err(parser.scanner.error("the end of the query"));
+    }
+    Ok(parser.query)
+}
+
+impl<'a> Parser<'a> {
+    fn union(&mut self) -> Parsed {
+        let mut nodes = Vec::from_iter(self.intersection()?);
+        while self.scanner.skip("|") {
+            nodes.extend(self.intersection()?);
+        }
+        Ok(if nodes.len() > 1 { Some(Node::Or(nodes)) } else { nodes.pop() })
+    }
+
+    fn intersection(&mut self) -> Parsed {
+        let mut nodes = Vec::from_iter(self.unit()?);
+        while !matches!(self.scanner.peek(), [] | [b'|' | b')' | b'=', ..]) {
+            nodes.extend(self.unit()?);
+        }
+        Ok(if nodes.len() > 1 { Some(Node::And(nodes)) } else { nodes.pop() })
+    }
+
+    fn unit(&mut self) -> Parsed {
+        if self.depth == DEPTH_MAX {
+            return Err(Error::over_limit("the query", DEPTH_MAX, "levels"));
+        }
+        self.depth += 1;
+        let first_term = self.query.terms.len();
+        let first_distance = self.query.distances.len();
+        let is_number = number_length(self.scanner.peek()) > 0;
+        let node = if !is_number && self.scanner.skip("-") {
+            let negated = self.unit()?;
+            self.weigh_terms_from(first_term, 0.0);
+            negated.map(|node| Node::Not(Box::new(node)))
+        } else if self.scanner.skip("~") {
+            // Its terms only raise the score.
+            self.unit()?.map(|_| Node::All)
+        } else {
+            self.primary()?
+        };
+        if self.scanner.skip_pair("=>", "{") {
+            self.attributes(first_term, first_distance)?;
+        }
+        self.depth -= 1;
+        Ok(node)
+    }
+
+    fn primary(&mut self) -> Parsed {
+        if self.scanner.skip("(") {
+            let node = self.union()?;
+            self.scanner.expect(")")?;
+            return Ok(node);
+        }
+        self.add_conditions(1)?;
+        if self.scanner.skip_pair("ismissing", "(") {
+            return self.missing().map(Some);
+        }
+        match self.scanner.peek() {
+            [b'@', ..] => self.condition_on_field(),
+            [b'%', ..] => Err(Error::unsupported("fuzzy matching with % (escape it as \\%)")),
+            [b'w', b'\'', ..] => Err(wildcards_unsupported()),
+            [b'*', rest @ ..] if word_length(rest) == 0 && !rest.starts_with(b"$") => {
+                self.scanner.expect("*")?;
+                Ok(Some(Node::All))
+            }
+            _ => match self.scanner.quoted()? {
+                Some(text) => self.phrase(text),
+                None => self.word(),
+            },
+        }
+    }
+
+    fn word(&mut self) -> Parsed {
+        let Starred { bytes, stars } = self.scanner.word()?;
+        let word = normalize(&bytes);
+        let form = match Pattern::new(word.as_bytes(), stars) {
+            Some(pattern) => Form::Pattern(pattern),
+            None if word.is_empty() => return self.phrase(b""),
+            None if self.schema.stopwords.contains(&word) => return Ok(None),
+            None => {
+                let stem = (!self.is_verbatim).then(|| stem(&word).into_owned());
+                Form::Word { word, stem }
+            }
+        };
+        Ok(Some(self.add_term(form, Rc::clone(&self.text_fields))))
+    }
+
+    fn phrase(&mut self, text: &[u8]) -> Parsed {
+        if text.is_empty() {
+            let indexes_empty = |field: &usize| self.schema.fields[*field].indexes_empty;
+            let fields: Rc<[usize]> =
+                self.text_fields.iter().copied().filter(indexes_empty).collect();
+            if fields.is_empty() {
+                return Err(needs_option("INDEXEMPTY", "empty strings"));
+            }
+            return Ok(Some(self.add_term(Form::EmptyText, fields)));
+        }
+        let words = Words::of(text, &self.schema.stopwords);
+        let Some(further) = words.len().checked_sub(1) else { return Ok(None) };
+        self.add_conditions(further)?;
+        Ok(Some(self.add_term(Form::Phrase(words), Rc::clone(&self.text_fields))))
+    }
+
+    fn missing(&mut self) -> Result<Node, Error> {
+        let field = self.field()?;
+        self.scanner.expect(")")?;
+        if !self.schema.fields[field].indexes_missing {
+            return Err(needs_option("INDEXMISSING", "missing values"));
+        }
+        Ok(Node::Missing(field))
+    }
+
+    fn condition_on_field(&mut self) -> Parsed {
+        let field = self.field()?;
+        let definition = &self.schema.fields[field];
+        let node = match definition.kind {
+            Kind::Text { .. } => return self.condition_on_texts(field),
+            Kind::Numeric if let Some(node) = self.comparison(field)? => node,
+            Kind::Numeric => {
+                self.open(definition, "[", "[min max]")?;
+                self.range(field)?
+            }
+            Kind::Tag { is_case_sensitive, .. } => {
+                self.open(definition, "{", "{tag}")?;
+                self.tags(field, |tag| match is_case_sensitive {
+                    true => tag.to_vec(),
+                    false => lower_case(tag).into_owned(),
+                })?
+            }
+            Kind::Geo => {
+                self.open(definition, "[", "[longitude latitude radius unit]")?;
+                self.circle(field)?
+            }
+            Kind::Vector(_) => {
+                self.open(definition, "[", "[VECTOR_RANGE radius $vector]")?;
+                self.vector_range(field)?
+            }
+        };
+        Ok(Some(if definition.is_indexed { node } else { Node::Nothing }))
+    }
+
+    /// Reads the colon and the bracket after a field.
+    fn open(&mut self, field: &Field, bracket: &str, example: &str) -> Result<(), Error> {
+        if self.scanner.skip_pair(":", bracket) {
+            return Ok(());
+        }
+        Err(self.scanner.error(&usage(field, example)))
+    }
+
+    fn condition_on_texts(&mut self, first: usize) -> Parsed {
+        let mut named = BTreeSet::from([first]);
+        while self.scanner.skip("|") {
+            let field = self.field_name()?;
+            let definition = &self.schema.fields[field];
+            if !matches!(definition.kind, Kind::Text { .. }) {
+                return Err(self.scanner.error("only TEXT fields in a list of fields"));
+            }
+            named.insert(field);
+        }
+        self.scanner.expect(":")?;
+        if let [b'{' | b'[', ..] = self.scanner.peek() {
+            return Err(self.scanner.error(&usage(&self.schema.fields[first], "(words)")));
+        }
+        let inner = self.text_fields.iter().copied().filter(|field| named.contains(field));
+        let inner = inner.collect();
+        let outer = std::mem::replace(&mut self.text_fields, inner);
+        let node = self.unit()?;
+        self.text_fields = outer;
+        Ok(node)
+    }
+
+    fn tags(&mut self, field: usize, normalize: impl Fn(&[u8]) -> Vec<u8>) -> Result<Node, Error> {
+        let mut whole = BTreeSet::new();
+        let mut patterns = Vec::new();
+        loop {
+            if self.scanner.skip("w'") {
+                return Err(wildcards_unsupported());
+            }
+            let Starred { bytes, stars } = self.scanner.tag()?;
+            let tag = normalize(&bytes);
+            if let Some(pattern) = Pattern::new(&tag, stars) {
+                self.add_conditions(1)?;
+                patterns.push(pattern);
+            } else if tag.trim_ascii().is_empty() && !self.schema.fields[field].indexes_empty {
+                return Err(needs_option("INDEXEMPTY", "empty strings"));
+            } else {
+                whole.insert(tag.trim_ascii().to_vec());
+            }
+            if !self.scanner.skip("|") {
+                self.scanner.expect("}")?;
+                return Ok(Node::Tags { field, whole, patterns });
+            }
+        }
+    }
+
+    fn comparison(&mut self, field: usize) -> Parsed {
+        let operators = ["==", "!=", ">=", "<=", ">", "<"];
+        let Some(operator) = operators.into_iter().find(|symbol| self.scanner.skip(symbol)) else {
+            return Ok(None);
+        };
+        let number = self.scanner.number()?;
+        let bounds = match operator {
+            ">=" => (Included(number), Unbounded),
+            "<=" => (Unbounded, Included(number)),
+            ">" => (Excluded(number), Unbounded),
+            "<" => (Unbounded, Excluded(number)),
+            _ => (Included(number), Included(number)),
+        };
+        let node = Node::Range { field, bounds };
+        Ok(Some(if operator == "!=" { Node::Not(Box::new(node)) } else { node }))
+    }
+
+    fn range(&mut self, field: usize) -> Result<Node, Error> {
+        let min = self.bound()?;
+        if matches!(min, Included(_)) && self.scanner.skip("]") {
+            return Ok(Node::Range { field, bounds: (min, min) });
+        }
+        let max = self.bound()?;
+        self.scanner.expect("]")?;
+        Ok(Node::Range { field, bounds: (min, max) })
+    }
+
+    fn bound(&mut self) -> Result<Bound<f64>, Error> {
+        self.scanner.skip(",");
+        let is_excluded = self.scanner.skip("(");
+        self.scanner.number().map(if is_excluded { Excluded } else { Included })
+    }
+
+    fn circle(&mut self, field: usize) -> Result<Node, Error> {
+        let degrees = [self.scanner.number()?, self.scanner.number()?];
+        let center = Place::new(degrees).ok_or_else(|| {
+            Error::new("invalid place: expected a longitude up to 180, then a latitude up to 90")
+        })?;
+        let radius = self.radius()?;
+        let unit = self.scanner.value("a unit")?;
+        let meters =
+            meters_of_unit(unit).ok_or_else(|| invalid("unit", unit, "m, km, mi or ft"))?;
+        self.scanner.expect("]")?;
+        Ok(Node::Circle { field, center, meters: radius * meters })
+    }
+
+    fn vector_range(&mut self, field: usize) -> Result<Node, Error> {
+        if !self.scanner.skip_keyword("VECTOR_RANGE") {
+            return Err(self.scanner.error("VECTOR_RANGE"));
+        }
+        let radius = self.radius()?;
+        let distance = self.add_distance(field)?;
+        self.scanner.expect("]")?;
+        // A distance is rounded, so one that equals the radius must not end up beyond it.
+        let radius = self.query.distances[distance].format.precision.round(radius);
+        Ok(Node::Within { distance, radius })
+    }
+
+    fn radius(&mut self) -> Result<f64, Error> {
+        match self.scanner.number()? {
+            radius if radius < 0.0 => Err(Error::new(format!("the radius {radius} is negative"))),
+            radius => Ok(radius),
+        }
+    }
+
+    fn nearest(&mut self) -> Result<(), Error> {
+        if !self.scanner.skip_keyword("KNN") {
+            return Err(self.scanner.error("KNN"));
+        }
+        let word = self.scanner.value("the number of neighbors")?;
+        let count = parse_count(word).ok_or_else(|| invalid("KNN", word, "a whole number"))?;
+        if count > RESULTS_MAX {
+            return Err(Error::over_limit("KNN", RESULTS_MAX, "results"));
+        }
+        let field = self.field()?;
+        let distance = self.add_distance(field)?;
+        while !self.scanner.skip("]") {
+            let name = keyword(self.scanner.value("']'")?);
+            let value = self.scanner.value("a value")?;
+            match name.as_str() {
+                "AS" => self.name_distance(distance, value)?,
+                _ => check_tuning(&name)?,
+            }
+        }
+        if self.scanner.skip_pair("=>", "{") {
+            self.attributes(self.query.terms.len(), distance)?;
+        }
+        let default_name = [b"__", &self.schema.fields[field].name[..], b"_score"].concat();
+        self.query.distances[distance].name.get_or_insert(default_name.into());
+        self.query.nearest = Some(Nearest { count, distance });
+        Ok(())
+    }
+
+    /// They apply to the terms and the distance from these positions on.
+    fn attributes(&mut self, first_term: usize, distance: usize) -> Result<(), Error> {
+        while !self.scanner.skip("}") {
+            self.scanner.expect("$")?;
+            let name = keyword(&self.scanner.name()?);
+            self.scanner.expect(":")?;
+            let value = self.scanner.value("a value")?;
+            match name.as_str() {
+                "WEIGHT" => {
+                    let weight = parse_weight(value)
+                        .ok_or_else(|| invalid("$weight", value, "a number from 0"))?;
+                    self.weigh_terms_from(first_term, weight);
+                }
+                "YIELD_DISTANCE_AS" if distance + 1 == self.query.distances.len() => {
+                    self.name_distance(distance, value)?;
+                }
+                "YIELD_DISTANCE_AS" => {
+                    return Err(Error::new("$YIELD_DISTANCE_AS must follow one vector"));
+                }
+                _ => check_tuning(&name)?,
+            }
+            self.scanner.skip(";");
+        }
+        Ok(())
+    }
+
+    fn field(&mut self) -> Result<usize, Error> {
+        self.scanner.expect("@")?;
+        self.field_name()
+    }
+
+    fn field_name(&mut self) -> Result<usize, Error> {
+        let name = self.scanner.name()?;
+        let unknown = || Error::new(format!("Unknown field `{}` in the query", shown(&name)));
+        self.schema.position_of(&name).ok_or_else(unknown)
+    }
+
+    fn add_conditions(&mut self, count: usize) -> Result<(), Error> {
+        self.query.conditions += count;
+        if self.query.conditions > CONDITIONS_MAX {
+            return Err(Error::over_limit("the query", CONDITIONS_MAX, "conditions"));
+        }
+        Ok(())
+    }
+
+    fn add_term(&mut self, form: Form, fields: Rc<[usize]>) -> Node {
+        self.query.terms.push(Term { fields, form, weight: 1.0 });
+        Node::Term(self.query.terms.len() - 1)
+    }
+
+    fn weigh_terms_from(&mut self, first: usize, factor: f64) {
+        for term in &mut self.query.terms[first..] {
+            term.weight = (term.weight * factor).min(f64::MAX);
+        }
+    }
+
+    /// Reads the parameter with a vector. Returns the position of the new distance.
+    fn add_distance(&mut self, field: usize) -> Result<usize, Error> {
+        let Field { name, kind, .. } = &self.schema.fields[field];
+        let Kind::Vector(format) = kind else {
+            return Err(Error::new(format!("`{}` is not a VECTOR field", shown(name))));
+        };
+        if self.query.distances.len() == QUERY_VECTORS_MAX {
+            return Err(Error::over_limit("the query", QUERY_VECTORS_MAX, "vectors"));
+        }
+        let Some(blob) = self.scanner.parameter()? else {
+            return Err(self.scanner.error("a parameter with the vector"));
+        };
+        let Some(vector) = format.decode(blob) else {
+            return Err(Error::new(format!(
+                "query vector blob size ({}) does not match index's expected size ({})",
+                blob.len(),
+                format.blob_bytes()
+            )));
+        };
+        self.query.distances.push(Distance { field, format: format.clone(), vector, name: None });
+        Ok(self.query.distances.len() - 1)
+    }
+
+    fn name_distance(&mut self, distance: usize, name: &[u8]) -> Result<(), Error> {
+        if self.schema.position_of(name).or(self.query.position_of_distance(name)).is_some() {
+            return Err(Error::new(format!("Property `{}` already exists", shown(name))));
+        }
+        self.query.distances[distance].name = Some(Bytes::copy_from_slice(name));
+        Ok(())
+    }
+}
+
+/// These options tune an approximate search, so an exact one can ignore them.
+fn check_tuning(name: &str) -> Result<(), Error> {
+    match name {
+        "EF_RUNTIME" | "EPSILON" | "HYBRID_POLICY" | "BATCH_SIZE" | "SHARD_K_RATIO" => Ok(()),
+        _ => Err(Error::unsupported(format!("the attribute {name}"))),
+    }
+}
+
+fn usage(field: &Field, example: &str) -> String {
+    format!("@{}:{example} for this {} field", shown(&field.name), field.kind.name())
+}
+
+fn needs_option(option: &str, subject: &str) -> Error {
+    Error::new(format!("a search for {subject} needs a field with `{option}`"))
+}
+
+fn wildcards_unsupported() -> Error {
+    Error::unsupported("a wildcard pattern w'...'")
+}

@@ -1,0 +1,35 @@
+//! A part of a word or a tag, with a star at one end or at both.
+
+#[derive(Debug)]
+pub(super) enum Pattern {
+    Prefix(Vec<u8>),
+    Suffix(Vec<u8>),
+    Infix(Vec<u8>),
+}
+
+/// The stars around a word.
+#[derive(Clone, Copy)]
+pub(super) struct Stars {
+    pub(super) is_before: bool,
+    pub(super) is_after: bool,
+}
+
+impl Pattern {
+    /// `None` without a star.
+    pub(super) fn new(part: &[u8], stars: Stars) -> Option<Pattern> {
+        match (stars.is_before, stars.is_after) {
+            (false, false) => None,
+            (false, true) => Some(Pattern::Prefix(part.to_vec())),
+            (true, false) => Some(Pattern::Suffix(part.to_vec())),
+            (true, true) => Some(Pattern::Infix(part.to_vec())),
+        }
+    }
+
+    pub(super) fn matches(&self, word: &[u8]) -> bool {
+        match self {
+            Pattern::Prefix(part) => word.starts_with(part),
+            Pattern::Suffix(part) => word.ends_with(part),
+            Pattern::Infix(part) => memchr::memmem::find(word, part).is_some(),
+        }
+    }
+}

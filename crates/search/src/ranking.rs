@@ -1,0 +1,125 @@
+//! Keeps the best matches, in a shard and over all shards.
+//!
+//! The order is total, because ties go by key. So the result does not depend on the shards, nor on
+//! the order in which they answer.
+
+use borsh::{BorshDeserialize, BorshSerialize};
+use flotilla_types::{Key, Version};
+use std::cmp::Ordering;
+
+/// A match without its content.
+#[derive(Clone, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
+pub struct Hit {
+    pub key: Key,
+    #[borsh(serialize_with = "Version::write_short", deserialize_with = "Version::read_short")]
+    pub version: Version,
+    pub score: f64,
+    /// From the vector of `KNN`; 0 without one.
+    pub(crate) distance: f64,
+    /// `None` without `SORTBY`, or if the document lacks that field.
+    pub sort_value: Option<SortValue>,
+}
+
+#[derive(Clone, Debug, PartialEq, PartialOrd, BorshSerialize, BorshDeserialize)]
+pub enum SortValue {
+    /// Never NaN.
+    Number(f64),
+    String(Vec<u8>),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Order {
+    /// The highest first.
+    Score,
+    /// The nearest first.
+    Distance,
+    Ascending,
+    Descending,
+}
+
+#[derive(Debug)]
+pub struct Ranking {
+    order: Order,
+    offset: usize,
+    count: usize,
+    /// With `KNN`, so many matches are chosen by their distance before they are sorted.
+    nearest: Option<usize>,
+    hits: Vec<Hit>,
+    bytes: usize,
+}
+
+impl Hit {
+    fn bytes(&self) -> usize {
+        let sort_bytes = match &self.sort_value {
+            Some(SortValue::String(string)) => string.len(),
+            _ => 0,
+        };
+        size_of::<Hit>() + self.key.as_bytes().len() + sort_bytes
+    }
+}
+
+impl Order {
+    fn compare(self, a: &Hit, b: &Hit) -> Ordering {
+        let ordering = match (self, &a.sort_value, &b.sort_value) {
+            (Order::Score, ..) => b.score.partial_cmp(&a.score),
+            (Order::Distance, ..) => a.distance.partial_cmp(&b.distance),
+            (Order::Ascending, Some(a), Some(b)) => a.partial_cmp(b),
+            (Order::Descending, Some(a), Some(b)) => b.partial_cmp(a),
+            // In both directions, documents without the field come last.
+            (_, a, b) => Some(a.is_none().cmp(&b.is_none())),
+        };
+        ordering.expect("no number of a hit is NaN").then_with(|| a.key.cmp(&b.key))
+    }
+}
+
+impl Ranking {
+    pub(crate) fn new(order: Order, page: std::ops::Range<usize>, nearest: Option<usize>) -> Self {
+        let (offset, count) = (page.start, page.len());
+        Ranking { order, offset, count, nearest, hits: Vec::new(), bytes: 0 }
+    }
+
+    pub fn add(&mut self, hit: Hit) {
+        self.bytes += hit.bytes();
+        self.hits.push(hit);
+        if self.hits.len() > 2 * self.capacity() {
+            self.drop_surplus();
+        }
+    }
+
+    /// The memory of its hits.
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// The number of results over all pages, if so many documents match.
+    pub fn total(&self, matches: u64) -> u64 {
+        self.nearest.map_or(matches, |nearest| matches.min(nearest as u64))
+    }
+
+    /// The hits that `LIMIT` selects, in order.
+    pub fn into_page(mut self) -> Vec<Hit> {
+        self.drop_surplus();
+        self.hits.sort_unstable_by(|a, b| self.order.compare(a, b));
+        self.hits.into_iter().skip(self.offset).take(self.count).collect()
+    }
+
+    /// The hits that can be on the page once all others are known, in any order.
+    pub(crate) fn into_candidates(mut self) -> Vec<Hit> {
+        self.drop_surplus();
+        self.hits
+    }
+
+    fn capacity(&self) -> usize {
+        if self.count == 0 { 0 } else { self.nearest.unwrap_or(self.offset + self.count) }
+    }
+
+    fn drop_surplus(&mut self) {
+        let capacity = self.capacity();
+        if self.hits.len() <= capacity {
+            return;
+        }
+        let order = if self.nearest.is_some() { Order::Distance } else { self.order };
+        self.hits.select_nth_unstable_by(capacity, |a, b| order.compare(a, b));
+        self.bytes -= self.hits.drain(capacity..).map(|hit| hit.bytes()).sum::<usize>();
+    }
+}

@@ -1,0 +1,145 @@
+//! The steps in a shard: conflicts, their size, and hashes with pages.
+
+use super::{Index, Shard, text, words};
+use crate::{Answer, Changes, Scan, Statistics, Step, Write};
+use flotilla_api::redis::Value;
+use flotilla_commands::{CallLimits, MemoryStore, testing};
+use flotilla_types::{Key, Tag, Timestamp};
+use std::time::Duration;
+
+fn scan_step() -> Scan {
+    Scan { statistics: Some(Statistics::default()), ..Scan::default() }
+}
+
+fn index_of(store: &MemoryStore) -> Index {
+    Index { definition: words("SCHEMA t TAG"), shards: vec![Shard(store.rows().clone())] }
+}
+
+#[test]
+fn write_conflicts_if_its_key_matches_in_the_view_or_with_any_new_value() {
+    let large = format!("HSET large t blue pad {}", "x".repeat(9_000));
+    let index = Index::of_hashes("SCHEMA t TAG", &["HSET red t red", "HSET blue t blue", &large]);
+    let shard = &index.shards[0];
+    let key = |name: &'static str| Key::new(name).unwrap();
+    let value_of = |name| shard.0.get(&key(name)).map(|row| (row.head.tag, row.value.clone()));
+    let string = Some((Tag::STRING, "red".into()));
+    for (writes, conflicts) in [
+        (vec![], false),
+        (vec![("blue", None), ("large", None), ("new", value_of("blue"))], false),
+        (vec![("new", string.clone())], false),
+        (vec![("red", None)], true),
+        (vec![("red", string)], true),
+        (vec![("red", value_of("blue")), ("red", value_of("red"))], true),
+        (vec![("new", value_of("red")), ("new", None)], true),
+        (vec![("new", value_of("large"))], true),
+    ] {
+        let described = format!("{writes:?}");
+        let writes = writes.into_iter().map(|(name, value)| Write { key: key(name), value });
+        let changes = Changes { writes: writes.collect(), clock: Timestamp(7) };
+        let Ok(answer) = index.task(&words("@t:{red}"), Step::Check).run(shard, changes);
+        let expected = if conflicts { Answer::Conflict } else { Answer::Unchanged(Timestamp(7)) };
+        assert_eq!(answer, expected, "{described}");
+    }
+}
+
+#[test]
+fn match_that_expires_between_the_rounds_conflicts() {
+    let mut store = MemoryStore::new(CallLimits::default());
+    for command in ["HSET a t red", "HSET b t blue", "PEXPIRE a 100", "PEXPIRE b 50"] {
+        store.run(command);
+    }
+    let index = index_of(&store);
+    let conflicts_at = |ms| {
+        let scan = Scan { checked_until: Timestamp(store.now().0 + ms), ..scan_step() };
+        index.run(&index.shards[0], &words("@t:{red}"), Step::Scan(scan)) == Ok(Answer::Conflict)
+    };
+    assert_eq!([99, 100].map(conflicts_at), [false, true]);
+}
+
+#[test]
+fn match_with_an_expired_field_must_be_purged() {
+    let mut store = MemoryStore::new(CallLimits::default());
+    for command in
+        ["HSET a t red x 1 y 2", "HPEXPIRE a 200 FIELDS 1 x", "HPEXPIRE a 100 FIELDS 1 y"]
+    {
+        store.run(command);
+    }
+    let index = index_of(&store);
+    let answer_at = |ms| {
+        let scan = Scan { requested_at: Timestamp(store.now().0 + ms), ..scan_step() };
+        index.run(&index.shards[0], &words("*"), Step::Scan(scan)).unwrap()
+    };
+    assert!(matches!(answer_at(99), Answer::Scanned(_)));
+    assert_eq!(answer_at(100), Answer::Due(vec![Key::new("a").unwrap()]));
+}
+
+#[test]
+fn search_reads_the_same_fields_as_hgetall_from_any_shard() {
+    let mut store = MemoryStore::new(CallLimits::default());
+    let expiring = String::from_iter((0..2_000).map(|number| format!(" f{number}")));
+    let check = |store: &mut MemoryStore| {
+        let Value::Pairs(pairs) = store.run("HGETALL k") else { panic!("no hash") };
+        let pair = |(name, value): &(Value, Value)| match (name, value) {
+            (Value::Bulk(name), Value::Bulk(value)) => format!("{}={}", text(name), text(value)),
+            _ => panic!("no strings"),
+        };
+        let expected = Vec::from_iter(pairs.iter().map(pair)).join(" ");
+        let mut index = index_of(store);
+        assert_eq!(index.search("*", "").unwrap().content(1), expected);
+        // A renamed hash leaves its pages in their shard.
+        let pages = index.shards[0].0.extract_if(.., |key, _| key.space().is_internal()).collect();
+        index.shards.push(Shard(pages));
+        assert_eq!(index.search("*", "").unwrap().content(1), expected);
+    };
+    store.run("HSET first t 1");
+    store.run("HSET k t red b 2 c 3");
+    check(&mut store);
+    store.run("HEXPIRE k 100 FIELDS 1 b");
+    check(&mut store);
+    store.run(&format!("HSET k long {}", "x".repeat(9_000)));
+    testing::fill(&mut store, "HSET k", "f# value#", 5_000);
+    check(&mut store);
+    store.run(&format!("HEXPIRE k 1 FIELDS 2000{expiring}"));
+    check(&mut store);
+    // So many fields expire at once that their index keeps stale entries.
+    store.advance(Duration::from_secs(2));
+    check(&mut store);
+}
+
+#[test]
+fn each_step_reads_a_bounded_part_and_each_key_once() {
+    let document = format!(r#"{{"t":"x","pad":"{}"}}"#, "x".repeat(200_000));
+    let mut index = Index::of_documents("SCHEMA $.t AS t TAG", &vec![document; 26]);
+    let matches = |index: &Index, query: &str| {
+        let steps = index.scan(&[query.to_owned().into()], None).unwrap();
+        Vec::from_iter(steps.iter().map(|step| step.matches))
+    };
+    assert_eq!(matches(&index, "*"), [6, 6, 6, 6, 2]);
+    assert_eq!(matches(&index, &"@t:{x} ".repeat(100))[..26], [1; 26]);
+    index.definition = words("ON JSON PREFIX 4 z c cc a SCHEMA $.t AS t TAG");
+    assert_eq!(index.ranked("*", "NOCONTENT"), "a c z");
+}
+
+#[test]
+fn document_beyond_a_limit_fails_the_search() {
+    let mut store = MemoryStore::new(CallLimits::default());
+    for field in 0..9 {
+        store.run_words(&[
+            "HSET".into(),
+            "k".into(),
+            field.to_string().into(),
+            vec![0; 1 << 20].into(),
+        ]);
+    }
+    let error = index_of(&store).search("*", "").unwrap_err();
+    assert!(error.contains("the hash k") && error.contains("limit of 8388608 bytes"), "{error}");
+
+    let index = Index::of_documents("SCHEMA $.t TAG", &[format!("\"{}\"", "x".repeat(1 << 20))]);
+    let copies = String::from_iter((0..17).map(|number| format!(" $ AS c{number}")));
+    let error = index.search("*", &format!("RETURN 51{copies}")).unwrap_err();
+    assert!(error.contains("the content of a exceeds the limit"), "{error}");
+
+    let nested = format!("{}{}", "[".repeat(120), "]".repeat(120));
+    let index = Index::of_documents("SCHEMA $..*..*..*..*..* AS t TAG", &[nested]);
+    assert!(index.search("*", "").unwrap_err().contains("in a, the JSON path needs more than"));
+}
