@@ -64,8 +64,8 @@ pub use limits::{CallLimits, limit_text};
 pub use local_store::{Found, LocalStore, NoReplicas, Source, Step};
 pub use memory_store::MemoryStore;
 pub use parsed::{
-    ClientCommand, ConnectionCommand, Credentials, KeyspaceCommand, Parsed, ScriptCacheCommand,
-    ServerCommand,
+    ClientCommand, ConnectionCommand, Credentials, IndexAction, KeyspaceCommand, Parsed,
+    ScriptCacheCommand, SearchCommand, ServerCommand,
 };
 pub use pass::{
     Attempt, Commit, Commits, Delay, Environment, Pass, Wanted, WantedHead, WantedPage, Written,

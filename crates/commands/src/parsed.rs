@@ -20,6 +20,7 @@ pub enum Parsed {
     /// Like [`Parsed::NeedsExecutor`], but it is repeated until it finds something.
     Block(Box<Blocking>),
     Keyspace(KeyspaceCommand),
+    Search(Box<SearchCommand>),
     PubSub(PubSubCommand),
     Connection(ConnectionCommand),
     Tracking(TrackingCommand),
@@ -38,6 +39,23 @@ pub enum KeyspaceCommand {
     CountInSlot(Slot),
     FlushDatabase,
     FlushAll,
+}
+
+/// It concerns the indexes of a database.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum SearchCommand {
+    List,
+    OnIndex { name: Bytes, action: IndexAction },
+}
+
+/// With the arguments after the name of the index.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum IndexAction {
+    Create(Vec<Bytes>),
+    Search(Vec<Bytes>),
+    Info,
+    Drop,
+    DropWithDocuments,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -377,7 +377,8 @@ impl Block {
     /// A feature of the highest level that its rows need, beyond those of its format.
     pub fn newest_feature(&self) -> Option<Feature> {
         let tests = [
-            (Feature::DeferredRemovals, is_deferred_removal as fn(&KeyChange) -> bool),
+            (Feature::Search, is_index as fn(&KeyChange) -> bool),
+            (Feature::DeferredRemovals, is_deferred_removal),
             (Feature::FieldDeadlines, has_field_deadlines),
             (Feature::Functions, is_library),
         ];
@@ -397,6 +398,10 @@ fn is_deferred_removal(row: &KeyChange) -> bool {
 
 fn has_field_deadlines(row: &KeyChange) -> bool {
     FieldTimes::of(row.tag, &row.value).due().is_some()
+}
+
+fn is_index(row: &KeyChange) -> bool {
+    row.key.internal_name(Purpose::Index).is_some()
 }
 
 fn is_library(row: &KeyChange) -> bool {

@@ -38,6 +38,7 @@ pub mod report;
 pub mod request;
 pub mod restore;
 pub mod scan;
+pub mod search;
 pub mod sentinel;
 pub mod session;
 pub mod stats;

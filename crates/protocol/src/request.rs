@@ -10,6 +10,7 @@ use super::get_batch;
 use super::migration::{MigrationStep, PageEnd};
 use super::restore::RestoreStep;
 use super::scan::{ScanPage, ScanRequest};
+use super::search::SearchReply;
 use super::transaction::{Prepare, ShardRead, ShardReply, ShardWrite};
 use super::watch::{KeyChange, Watched};
 use bytes::{Bytes, BytesMut};
@@ -290,6 +291,9 @@ impl Request {
                 call.body.len() + call.key.as_ref().map_or(0, |key| key.as_bytes().len())
             }
             Request::Ask(question) => question.body.len(),
+            Request::ReadShard(_, read) if let ShardRead::Search(search) = &**read => {
+                FIXED_BYTES + search.bytes()
+            }
             Request::Transaction(_) | Request::ReadShard(..) => {
                 self.transaction().map_or(FIXED_BYTES, Transaction::memory_bytes)
             }
@@ -370,6 +374,7 @@ impl Reply {
             Reply::Shard(
                 ShardReply::Prepared(vote) | ShardReply::Read { vote: Some(vote), .. },
             ) => vote.then.iter().chain(&vote.otherwise).map(OperationResult::bytes).sum(),
+            Reply::Shard(ShardReply::Search(SearchReply::Answer(answer))) => answer.len(),
             Reply::Shard(ShardReply::Page(page)) => page.bytes(),
             Reply::Shard(ShardReply::Settled(settled)) => settled.result_bytes(),
             Reply::Shard(ShardReply::Listed(page)) => page.keys.iter().map(KeyChange::bytes).sum(),

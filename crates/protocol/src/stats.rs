@@ -37,6 +37,9 @@ pub struct NodeStats {
     pub reservations: u64,
     /// Those that ended because their time ran out.
     pub reservations_expired: u64,
+    /// Times that a leader here held back writers for searches, and for how long.
+    pub search_holds: u64,
+    pub search_hold_micros: u64,
     pub watch_requests: u64,
     pub history_bytes: u64,
     /// The restore point of the last complete backup; 0 if there is none.

@@ -5,6 +5,7 @@ use super::counts::DatabaseCounts;
 use super::deadlines::{DeadlinePage, DeadlineRequest};
 use super::migration::{MigrationStep, Page, PageRequest};
 use super::restore::{RestoreState, RestoreStep, ShardState};
+use super::search::{SearchRead, SearchReply};
 use super::session::{SessionStep, Settled};
 use super::terms::ReservationId;
 use super::watch::{KeyChange, ListPage, ListRequest, WatchRequest, Watched};
@@ -118,6 +119,8 @@ pub enum ShardRead {
     OfferHome(HomeOfKeys),
     /// Reads a part without a leadership check, for a run whose commit checks its rows.
     Peek(Part),
+    /// Needs `Feature::Search`.
+    Search(SearchRead),
 }
 
 /// Reserves the keys of a part. It passes younger work, and takes keys from younger reservations.
@@ -176,6 +179,7 @@ pub enum ShardReply {
     Granted(Age),
     /// That clock, the home of the offered keys, and those that had one before.
     Home(Age, Box<HomeOfKeys>),
+    Search(SearchReply),
 }
 
 /// Whether the checks of a part hold, and the results of each branch that may still run.
@@ -265,6 +269,7 @@ impl ShardReply {
             ShardReply::Listed(page) => {
                 values.extend(page.keys.iter_mut().map(|key| &mut key.value))
             }
+            ShardReply::Search(SearchReply::Answer(answer)) => values.push(answer),
             ShardReply::Watched(shards) => {
                 for shard in shards {
                     if let Watched::Changes { changes, .. } = shard {

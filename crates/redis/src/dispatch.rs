@@ -138,6 +138,7 @@ impl Session<'_> {
             Parsed::Connection(ConnectionCommand::Select(database)) if !database.is_default() => {
                 Feature::Spaces
             }
+            Parsed::Search(_) => Feature::Search,
             Parsed::Tracking(TrackingCommand::On(_)) => Feature::CommandEvents,
             _ => return Ok(()),
         };
@@ -242,6 +243,7 @@ impl Session<'_> {
                 }
                 reply
             }
+            Parsed::Search(command) => Box::pin(self.run_search(*command)).await,
             Parsed::ScriptCache(call) => script_cache::run(call, &*self.user, service).await,
             Parsed::Operator(call) => {
                 self.publish_status();

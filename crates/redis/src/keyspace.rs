@@ -5,6 +5,7 @@
 //! these slots are read again. So keys may repeat, but none is missed.
 
 use crate::Service;
+use crate::search::definitions;
 use flotilla_api::http::TIMEOUT_DEFAULT;
 use flotilla_api::redis::{OUTCOME_UNKNOWN, Pattern, Value};
 use flotilla_commands::KeyspaceCommand;
@@ -13,7 +14,9 @@ use flotilla_gateway::{Gateway, requests};
 use flotilla_protocol::request::Failure;
 use flotilla_protocol::scan::{ITEM_BYTES, ScanItem};
 use flotilla_protocol::transaction::CURSOR_BITS;
-use flotilla_types::{Key, KeyRange, SLOT_COUNT, ShardId, Slot, Slots, Space, ValueType};
+use flotilla_types::{
+    Feature, Key, KeyRange, Purpose, SLOT_COUNT, ShardId, Slot, Slots, Space, ValueType,
+};
 
 const TIME_LIMIT: TimeLimit = TimeLimit::PerRequest(TIMEOUT_DEFAULT);
 /// A higher `COUNT` of `SCAN` has no effect.
@@ -60,9 +63,12 @@ pub(crate) async fn run(
         KeyspaceCommand::RandomKey => random_key(database, service).await,
         KeyspaceCommand::Count => count(database, service).await,
         KeyspaceCommand::CountInSlot(slot) => count_in_slot(database, slot, service).await,
-        KeyspaceCommand::FlushDatabase => return flush([KeyRange::all(database)], service).await,
+        KeyspaceCommand::FlushDatabase => {
+            return flush_with_indexes(definitions::range_of(database), [database], service).await;
+        }
         KeyspaceCommand::FlushAll => {
-            return flush(service.databases().map(KeyRange::all), service).await;
+            let indexes = KeyRange::of_purpose(Purpose::Index);
+            return flush_with_indexes(indexes, service.databases(), service).await;
         }
     };
     reply.map_err(|failure| service.failure_reply(failure))
@@ -226,6 +232,18 @@ async fn count_in_slot(database: Space, slot: Slot, service: &Service) -> Result
     let _permit = service.admit(0)?;
     let pages = pages_of(KeyRange::all(database), service).in_slots(Slots::only(slot));
     Ok(Value::Integer(pages.count().await? as i64))
+}
+
+/// A flush is not atomic. So the indexes go first, or a search could find half of their keys.
+async fn flush_with_indexes(
+    indexes: KeyRange,
+    databases: impl IntoIterator<Item = Space>,
+    service: &Service,
+) -> Result<Value, Value> {
+    if service.node.allows(Feature::Search) {
+        flush([indexes], service).await?;
+    }
+    flush(databases.into_iter().map(KeyRange::all), service).await
 }
 
 /// Deletes all keys of the ranges.

@@ -20,6 +20,7 @@
 //! | `pubsub`, `subscribers` | the subscriptions of a connection; the messages for all of them |
 //! | `tracking`, `event_setting` | client-side caching; `notify-keyspace-events` |
 //! | `keyspace` | `SCAN`, `KEYS`, `DBSIZE`, `FLUSHALL` |
+//! | `search` | `FT.CREATE`, `FT.SEARCH` and the other commands of indexes |
 //! | `requests`, `error` | passes operations on strings to the node; turns failures into replies |
 //! | `calls`, `script_cache` | passes scripts and collection commands to executors; script texts |
 //! | `homes` | where the writes of busy keys go |
@@ -54,6 +55,7 @@ mod replies;
 mod requests;
 mod rights;
 mod script_cache;
+mod search;
 pub mod sentinel;
 mod service;
 mod session;

@@ -38,6 +38,8 @@ impl dyn User + '_ {
                 return self.check_admin(audited, command);
             }
             Parsed::Operator(_) => true,
+            // The rights depend on the prefixes of the index, so the command checks them.
+            Parsed::Search(_) => true,
             Parsed::ScriptCache(ScriptCacheCommand::Exists(_)) => {
                 return self.check_scripts(audited);
             }
@@ -139,7 +141,7 @@ fn refusal_of_database(
         Parsed::Keyspace(KeyspaceCommand::FlushAll) => {
             return Some("NOPERM No permissions to flush all databases: use FLUSHDB".to_owned());
         }
-        Parsed::Keyspace(_) => true,
+        Parsed::Keyspace(_) | Parsed::Search(_) => true,
         _ => !command.has(Flags::PUBSUB) && command.keys(words).next().is_some(),
     };
     (uses_keys && !rights.databases.contains(database)).then(|| {

@@ -39,4 +39,5 @@ pub use maintenance::scrub::{ScrubMark, ScrubStep};
 pub use maintenance::scrub::{is_mark as is_scrub_mark, mark as scrub_mark};
 pub use read::pages::{PageJob, PageRead, PageStart};
 pub use read::scan::{ScanJob, Scanned, SharedView, run_scan};
+pub use read::shard_view::ShardView;
 pub use read::views::{SnapshotRead, ViewRead};

@@ -19,6 +19,7 @@ pub(crate) mod pubsub;
 mod rename;
 pub(crate) mod script;
 pub(crate) mod script_cache;
+mod search;
 mod server;
 mod set;
 mod sort;
@@ -43,6 +44,7 @@ pub(crate) static FAMILIES: &[&[Command]] = &[
     sorted_set::COMMANDS,
     geo::COMMANDS,
     stream::COMMANDS,
+    search::COMMANDS,
     sort::COMMANDS,
     key::COMMANDS,
     rename::COMMANDS,

@@ -247,6 +247,9 @@ fn unknown(words: &[Bytes]) -> Value {
     if words[0].eq_ignore_ascii_case(b"sentinel") {
         start += "(this is the Redis port: Sentinel clients need the port of --sentinel-addr)";
     }
+    if words[0].get(..3).is_some_and(|family| family.eq_ignore_ascii_case(b"ft.")) {
+        start += "(this command of indexes is not supported: see docs/guides/search.md)";
+    }
     Value::error(format_args!(
         "unknown command '{}', with args beginning with: {start}",
         shown(&words[0])

@@ -29,6 +29,7 @@ mod quotas;
 mod recipes;
 mod redis_examples;
 mod reference;
+mod search;
 mod sharding;
 mod shrink;
 mod start_up;

@@ -8,6 +8,7 @@ use flotilla_protocol::deadlines::{DeadlinePage, DeadlineRequest};
 use flotilla_protocol::home::HomeOfKeys;
 use flotilla_protocol::request::{Reply, Request};
 use flotilla_protocol::restore::{RestoreState, RestoreStep, ShardState};
+use flotilla_protocol::search::{SearchRead, SearchReply};
 use flotilla_protocol::terms::ReservationId;
 use flotilla_protocol::transaction::{Part, Reserve, ShardRead, ShardReply, ShardWrite};
 use flotilla_protocol::watch::{ListPage, ListRequest, WatchRequest, Watched};
@@ -133,6 +134,14 @@ pub fn list(shard: ShardId, request: ListRequest) -> TypedRequest<ListPage> {
 pub fn changes(shard: ShardId, request: WatchRequest) -> TypedRequest<Vec<Watched>> {
     TypedRequest::new(read(shard, ShardRead::Watch(request)), |reply| match reply {
         Reply::Shard(ShardReply::Watched(shards)) => Some(shards),
+        _ => None,
+    })
+}
+
+/// Needs `Feature::Search`.
+pub fn search(shard: ShardId, request: SearchRead) -> TypedRequest<SearchReply> {
+    TypedRequest::new(read(shard, ShardRead::Search(request)), |reply| match reply {
+        Reply::Shard(ShardReply::Search(reply)) => Some(reply),
         _ => None,
     })
 }

@@ -67,6 +67,7 @@ impl Node {
                 self.coordinator.finish(id, participants, cx, turn)
             }
             FollowUp::LeaderFound(group) => router.handle_leader_found(group, shards, cx, turn),
+            FollowUp::LeaveHold(group, id) => shards.leave_hold(group, id, cx, turn),
             FollowUp::ServeScan(part) => shards.serve_scan(part, cx, turn),
             FollowUp::ScanServed { part, answer } => {
                 router.handle_scan_served(part, answer, shards, cx, turn);

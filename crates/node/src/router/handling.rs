@@ -121,6 +121,7 @@ impl Handling {
             },
             ShardRead::Part { .. }
             | ShardRead::Peek(_)
+            | ShardRead::Search(_)
             | ShardRead::List(_)
             | ShardRead::Deadlines(_)
             | ShardRead::Sizes(_)

@@ -81,6 +81,9 @@ impl Shards {
             StoreEvent::Viewed { part, shards, view } => {
                 self.scans.handle_viewed(part, shards, &view)
             }
+            StoreEvent::ShardViewed { to, view, until } => {
+                self.handle_shard_viewed(to, *view, until, turn)
+            }
             StoreEvent::SweepUnfinished => {
                 self.is_sweep_due = true;
                 self.checkpoints.note_swept();
@@ -269,6 +272,9 @@ impl Shards {
     pub(super) fn handle_persisted(&mut self, indexes: &IdMap<ReplicaKey, LogIndex>, cx: &Context) {
         self.checkpoints.finish();
         self.first_growth.note_checkpoint(indexes);
+        for replica in self.replicas.values_mut() {
+            replica.note_checkpoint_for_searches();
+        }
         let kept_bytes_max = self.disk.kept_bytes_max(cx);
         let kept_bytes = purge::purge_entries(
             indexes,

@@ -17,6 +17,7 @@
 //! | `snapshot` | snapshots for replicas that lack purged entries |
 //! | `migration` | splits and merges |
 //! | `watch` | recent changes, and the requests that read them |
+//! | `search` | the views of searches, and the writers that they hold back |
 //! | `repair`, `replacement` | find damaged replicas; stop, retire and recover them |
 //! | `readiness` | whether the replicas have caught up after a start |
 //! | `report`, `stats` | the replicas as other nodes, the status and the metrics see them |
@@ -39,6 +40,7 @@ mod replica;
 mod replication;
 mod report;
 mod requests;
+mod search;
 mod snapshot;
 mod start;
 mod stats;

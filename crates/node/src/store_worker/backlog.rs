@@ -38,6 +38,7 @@ fn may_pass(job: &StoreJob, group: GroupId) -> bool {
         | StoreJob::CloseScrub { replica }
         | StoreJob::FindExpired { replica, .. }
         | StoreJob::ReadPart { replica, .. }
+        | StoreJob::ViewShard { replica, .. }
         | StoreJob::ReadPage { replica, .. } => replica.group != group,
         StoreJob::View { shards, .. } => shards.iter().all(|(replica, _)| replica.group != group),
         StoreJob::Create { .. }

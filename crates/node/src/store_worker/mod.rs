@@ -6,6 +6,7 @@ mod cached_rows;
 mod checkpoint;
 mod local_rows;
 mod reads;
+mod searches;
 #[cfg(test)]
 mod tests;
 mod view_reads;
@@ -201,6 +202,13 @@ impl<S: StateStore> StoreWorker<S> {
                     view.skip_damage();
                 }
                 Some(StoreEvent::Viewed { part, shards, view: SharedView(Arc::new(view)) })
+            }
+            StoreJob::ViewShard { to, replica, slots, until } => {
+                Some(match self.applier.view_shard(replica, slots)? {
+                    Some(Ok(view)) => StoreEvent::ShardViewed { to, view: Box::new(view), until },
+                    Some(Err(reply)) => StoreEvent::PartRead { to, reply: *reply },
+                    None => StoreEvent::PartRead { to, reply: self.reply_of(replica, None)? },
+                })
             }
             StoreJob::ReadPart { to, replica, read, now } => {
                 let read = self.applier.read_part(replica, &read, now);

@@ -1,6 +1,6 @@
 //! Runs gets, scans and reads of pages. They do not need the apply thread.
 
-use super::{REPLACED, describe, view_reads};
+use super::{REPLACED, describe, searches, view_reads};
 use crate::turn::effect::{RangeJob, ReadJob};
 use crate::turn::event::{Event, StoreEvent};
 use flotilla_protocol::get_batch::VALUE_BYTES_MAX;
@@ -22,6 +22,7 @@ pub fn run_range(job: RangeJob) -> Vec<Event> {
             return [event].into_iter().chain(damage).map(Event::Store).collect();
         }
         RangeJob::Page(to, read) => (to, read.replica, read.run()),
+        RangeJob::Search(job) => (job.to, job.view.replica(), searches::run(*job)),
     };
     let mut events = Vec::new();
     if let Err(StoreError::Damaged(detail)) = &result {

@@ -7,14 +7,16 @@ use flotilla_protocol::call::{CallJob, Question};
 use flotilla_protocol::message::PeerMessage;
 use flotilla_protocol::request::{LinkSecurity, Reply};
 use flotilla_protocol::transaction::ShardRead;
+use flotilla_search::Changes;
 use flotilla_state_machine::{
-    GroupApply, PageJob, PageRead, RecoveryJob, ReplicaState, ScanJob, ViewRead,
+    GroupApply, PageJob, PageRead, RecoveryJob, ReplicaState, ScanJob, ShardView, ViewRead,
 };
 use flotilla_storage::disk::Disk;
 use flotilla_storage::log::{LogBatch, LogError, RaftLog};
 use flotilla_storage::store::layout::RowPrefix;
 use flotilla_types::{
-    Feature, GroupId, IdSet, Instant, Key, LogIndex, NodeId, ReplicaKey, ShardId, Timestamp,
+    Feature, GroupId, IdSet, Instant, Key, LogIndex, NodeId, PlantedFault, ReplicaKey, ShardId,
+    Slots, Timestamp,
 };
 use std::ops::Range;
 use std::sync::Arc;
@@ -61,6 +63,30 @@ pub enum RangeJob {
     Scan(ScanJob),
     Page(ReplyTo, Box<PageRead>),
     View(ViewRead),
+    Search(Box<SearchJob>),
+}
+
+/// One step of a search.
+#[derive(Debug)]
+pub struct SearchJob {
+    pub to: ReplyTo,
+    pub view: ShardView,
+    /// An encoded [`flotilla_search::Task`].
+    pub task: Bytes,
+    pub changes: Changes,
+    pub fault: Option<PlantedFault>,
+}
+
+impl SearchJob {
+    pub(crate) fn new(
+        to: ReplyTo,
+        view: &ShardView,
+        task: &Bytes,
+        changes: Changes,
+        fault: Option<PlantedFault>,
+    ) -> Box<SearchJob> {
+        Box::new(SearchJob { to, view: view.clone(), task: task.clone(), changes, fault })
+    }
 }
 
 /// The nodes to connect to.
@@ -175,6 +201,8 @@ pub enum StoreJob {
     FindExpired { replica: ReplicaKey, clock: Timestamp, is_read_only: bool },
     /// Take a view for some shards of a scan, before later entries lock their keys.
     View { part: u64, shards: Vec<(ReplicaKey, RowPrefix)>, skips_damage: bool },
+    /// Take the view of a search, which its leader keeps until this time at most.
+    ViewShard { to: ReplyTo, replica: ReplicaKey, slots: Slots, until: Instant },
     /// Read several keys, before later entries lock them.
     ReadPart { to: ReplyTo, replica: ReplicaKey, read: Arc<ShardRead>, now: Timestamp },
     /// Begin to read a page of a watch or a migration.

@@ -143,6 +143,8 @@ pub enum StoreEvent {
     ExpiredFound { replica: ReplicaKey, found: Result<ExpiredKeys, String> },
     /// The result of a [`crate::StoreJob::View`].
     Viewed { part: u64, shards: Vec<(ReplicaKey, RowPrefix)>, view: SharedView },
+    /// The result of a [`crate::StoreJob::ViewShard`].
+    ShardViewed { to: ReplyTo, view: Box<flotilla_state_machine::ShardView>, until: Instant },
     /// The result of a [`crate::StoreJob::ReadPage`] whose rows are not read yet.
     PageViewed { to: ReplyTo, read: Box<flotilla_state_machine::PageRead> },
     /// The next step of a snapshot or a scrub, whose rows are not read yet.

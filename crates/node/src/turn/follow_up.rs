@@ -5,6 +5,7 @@ use flotilla_control::{ControlAnswer, ControlChange, ControlCommand, ControlStat
 use flotilla_protocol::message::ScanForward;
 use flotilla_protocol::request::{Failure, Reply, Request};
 use flotilla_protocol::scan::{ScanPart, ScanRequest};
+use flotilla_protocol::search::HoldId;
 use flotilla_protocol::transaction::TransactionId;
 use flotilla_types::{GroupId, Instant, LogIndex, NodeId, ReplicaKey, Slots, Term};
 use std::sync::Arc;
@@ -49,6 +50,8 @@ pub(crate) enum FollowUp {
     Finish(TransactionId, Vec<GroupId>),
     /// The group has a leader, so requests that wait for one can continue.
     LeaderFound(GroupId),
+    /// A search has had its second round in the shard, so its writers may continue.
+    LeaveHold(GroupId, HoldId),
     /// Another node, or this one, asks for some shards of a scan.
     ServeScan(ScanPartRequest),
     /// This node has read its shards of a scan.

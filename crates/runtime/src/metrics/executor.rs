@@ -54,5 +54,15 @@ pub(super) fn write(exposition: &mut Exposition, stats: &Stats, node: &NodeStats
             "Reservations that ended because their time ran out.",
             node.reservations_expired,
         ),
+        Sample::counter(
+            "flotilla_search_holds_total",
+            "Times that a leader on this node held back writers for searches.",
+            node.search_holds,
+        ),
+        Sample::counter(
+            "flotilla_search_hold_microseconds_total",
+            "The time of these holds, summed over the shards.",
+            node.search_hold_micros,
+        ),
     ]);
 }

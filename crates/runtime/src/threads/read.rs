@@ -6,7 +6,7 @@
 //! | another get, while tables are in the page cache | the caller's |
 //! | another get, and a prefetch | `read` |
 //! | a get of a large value | `read-large`, once the reply has space |
-//! | a scan, a page, a step of a snapshot or a scrub | `scan` |
+//! | a scan, a page, a step of a search, a snapshot or a scrub | `scan` |
 
 use super::StoreContext;
 use super::pace::Pace;
@@ -130,7 +130,7 @@ impl<S: StateStore> Readers<S> {
     pub(crate) fn run_scans(&self, jobs: Vec<RangeJob>) {
         for job in jobs {
             let lane = match job {
-                RangeJob::Scan(_) | RangeJob::Page(..) => Lane::Requests,
+                RangeJob::Scan(_) | RangeJob::Page(..) | RangeJob::Search(_) => Lane::Requests,
                 RangeJob::View(_) => Lane::Store,
             };
             let shared = Arc::clone(&self.reader.0);

@@ -169,8 +169,9 @@ fn users_need_tls_a_token_and_rights() {
         {
             let words = example(command);
             assert!(anonymous.ask(&words).await.contains("NOAUTH"), "{words}");
-            // A confined user has its own libraries.
-            if command.has(Flags::READ_ONLY | Flags::WRITE) && !words.starts_with("function") {
+            // A confined user has its own libraries, and indexes of its own prefixes.
+            let may_be_own = words.starts_with("function") || words.starts_with("ft.");
+            if command.has(Flags::READ_ONLY | Flags::WRITE) && !may_be_own {
                 user.expect(&format!("{words} -> -NOPERM")).await;
             }
         }

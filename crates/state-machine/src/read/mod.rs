@@ -6,4 +6,5 @@ mod deadlines;
 pub mod key;
 pub(crate) mod pages;
 pub mod scan;
+pub(crate) mod shard_view;
 pub(crate) mod views;

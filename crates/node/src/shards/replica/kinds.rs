@@ -6,6 +6,7 @@
 use flotilla_protocol::home::HomeOfKeys;
 use flotilla_protocol::migration::PageRequest;
 use flotilla_protocol::request::Request;
+use flotilla_protocol::search::SearchRead;
 use flotilla_protocol::terms::ReservationId;
 use flotilla_protocol::transaction::{Part, Prepare, ShardRead, ShardWrite};
 use flotilla_protocol::watch::WatchRequest;
@@ -24,6 +25,8 @@ pub(crate) enum Arrival {
     Reserve(ReserveRequest),
     StaleGet(Key),
     Watch(WatchRequest),
+    /// Its two rounds continue as reads.
+    Search(ReadRequest),
     Hint(Hint),
     /// No node of this version sends it to a shard.
     Misdirected,
@@ -67,6 +70,7 @@ pub(super) enum Query {
     /// The store answers it alone.
     Rows(Box<PageJob>),
     MigrationPage(PageRequest),
+    SearchRound(ReadRequest),
     State,
     /// The keys of database 0.
     Count,
@@ -96,6 +100,7 @@ impl Arrival {
                 ShardRead::Reserve(..) | ShardRead::ReserveByAge(_) => {
                     Arrival::Reserve(ReserveRequest(request))
                 }
+                ShardRead::Search(_) => Arrival::Search(ReadRequest(request)),
                 ShardRead::Watch(watch) => Arrival::Watch(watch.clone()),
                 ShardRead::SaveCursor(slots, key) => {
                     Arrival::Hint(Hint::SaveCursor(*slots, key.clone()))
@@ -187,11 +192,21 @@ impl Deref for WriteRequest {
 }
 
 impl ReadRequest {
+    pub(crate) fn search(&self) -> &SearchRead {
+        let Some(ShardRead::Search(search)) = self.0.shard_read() else {
+            unreachable!("`Arrival::of` makes no other request a search")
+        };
+        search
+    }
+
     #[inline]
     pub(super) fn into_query(self) -> Query {
         let read = match self.0 {
             Request::Get { key } => return Query::Get(key),
             Request::GetBatch(_, keys) => return Query::Batch(keys),
+            Request::ReadShard(_, ref read) if matches!(**read, ShardRead::Search(_)) => {
+                return Query::SearchRound(self);
+            }
             Request::ReadShard(_, read) => read,
             _ => unreachable!("`Arrival::of` makes no other request a read"),
         };
@@ -206,6 +221,7 @@ impl ReadRequest {
             ShardRead::Count(_) => Query::Count,
             ShardRead::Counts(_) => Query::Counts,
             ShardRead::Peek(_)
+            | ShardRead::Search(_)
             | ShardRead::Reserve(..)
             | ShardRead::ReserveByAge(_)
             | ShardRead::Watch(_)

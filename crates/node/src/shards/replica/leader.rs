@@ -4,6 +4,7 @@ use super::Replica;
 use super::load::Load;
 use crate::shards::repair::scrub::Scrub;
 use crate::shards::requests::expiry::Expiry;
+use crate::shards::search::Searches;
 use crate::turn::Context;
 use flotilla_types::{IdMap, Instant, LogIndex, ReplicaId, Term};
 use std::collections::BTreeMap;
@@ -26,6 +27,7 @@ pub(crate) struct Leader {
     pub(in crate::shards) load: Load,
     pub(in crate::shards) expiry: Expiry,
     pub(in crate::shards) scrub: Scrub,
+    pub(in crate::shards) searches: Searches,
     pub(in crate::shards) sessions_swept_at: Instant,
 }
 
@@ -50,6 +52,7 @@ impl Leader {
             load: Load::default(),
             expiry: Expiry::new(),
             scrub: Scrub::new(cx),
+            searches: Searches::default(),
             sessions_swept_at: cx.now.instant,
         }
     }

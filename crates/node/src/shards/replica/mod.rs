@@ -11,6 +11,7 @@ pub(crate) mod leader;
 pub(crate) mod load;
 mod ownership;
 mod requests;
+mod search;
 mod serving;
 pub(crate) mod table;
 mod time;

@@ -148,6 +148,9 @@ impl Serving<'_> {
         match request.shard_read() {
             Some(ShardRead::Count(slots) | ShardRead::Counts(slots)) => own == *slots,
             Some(ShardRead::Deadlines(request)) => own.covers(request.slots),
+            Some(ShardRead::Search(read)) => {
+                read.scope().is_none_or(|scope| own.covers(scope.slots))
+            }
             Some(ShardRead::State(slots) | ShardRead::List(ListRequest { slots, .. })) => {
                 own.covers(*slots)
             }
@@ -162,7 +165,14 @@ impl Serving<'_> {
         }
     }
 
+    /// Whether the request waits for a search, or for a migration.
     pub(crate) fn is_held(&self, waiting: &Waiting, cx: &Context) -> bool {
+        if let Some(searches) = &self.searches
+            && searches.hold.is_running()
+            && matches!(waiting, Waiting::Request(_, request) if searches.hold.delays(request))
+        {
+            return true;
+        }
         if cx.now.instant >= self.hold.until {
             return false;
         }

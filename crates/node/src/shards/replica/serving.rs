@@ -11,6 +11,7 @@ use crate::shards::replica::waiting::locks::Locks;
 use crate::shards::replication::catch_up::CatchUp;
 use crate::shards::requests::expiry::Expiry;
 use crate::shards::requests::scan::ScanParts;
+use crate::shards::search::Searches;
 use crate::shards::watch::history::History;
 use crate::time::leader_clock::LeaderClock;
 use crate::turn::effect::{ReadJob, StoreJob, Waiter};
@@ -36,6 +37,7 @@ pub(super) struct Serving<'a> {
     pub(super) leader_clock: &'a LeaderClock,
     /// Set while the replica leads.
     pub(super) expiry: Option<&'a Expiry>,
+    pub(super) searches: Option<&'a mut Searches>,
     pub(super) hold: &'a mut Hold,
     pub(super) catch_up: Option<&'a mut CatchUp>,
     pub(super) limiters: &'a mut [Limiter],
@@ -48,6 +50,8 @@ impl Replica {
         &'a mut self,
         scans: &'a mut ScanParts,
     ) -> (&'a mut WaitingRequests, Serving<'a>) {
+        let leader = self.leader.as_mut();
+        let (expiry, searches) = leader.map(|own| (&own.expiry, &mut own.searches)).unzip();
         let shard = Serving {
             key: self.key,
             row_prefix: self.row_prefix,
@@ -56,7 +60,8 @@ impl Replica {
             ownership: &self.ownership,
             history: &self.history,
             leader_clock: &self.leader_clock,
-            expiry: self.leader.as_ref().map(|leader| &leader.expiry),
+            expiry,
+            searches,
             hold: &mut self.hold,
             catch_up: self.catch_up.as_mut(),
             limiters: &mut self.limiters,
@@ -118,6 +123,7 @@ impl Serving<'_> {
             }),
             Query::Rows(job) => turn.effects.store.push(StoreJob::ReadPage { to, replica, job }),
             Query::MigrationPage(request) => self.read_page(to, &request, cx, turn),
+            Query::SearchRound(read) => self.run_search_round(waiter, read, cx, turn),
             Query::State => turn.answer(to, Reply::Shard(ShardReply::State(self.state(locks)))),
             Query::Count | Query::Counts if self.ownership.is_recovered => {
                 turn.answer(to, Reply::Shard(ShardReply::Uncounted))

@@ -211,7 +211,8 @@ impl Replica {
         let is_ready = self.group.serves_reads() && !self.receiver.is_installing();
         // A later block of a restore may extend a deadline.
         let is_suspended = cx.is_shutting_down || cx.is_paused() || self.is_restoring();
-        self.key().group != GroupId::CONTROL && is_ready && !is_suspended
+        let is_held = self.leader.as_ref().is_some_and(|own| own.searches.hold.is_running());
+        self.key().group != GroupId::CONTROL && is_ready && !is_suspended && !is_held
     }
 
     fn search_job(&self, clock: Timestamp) -> StoreJob {

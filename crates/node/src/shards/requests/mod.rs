@@ -15,6 +15,7 @@ use super::replica::Replica;
 use super::replica::clients::Waiting;
 use super::replica::kinds::{Arrival, Hint, ShardRequest};
 use super::replica::load::Load;
+use super::search;
 use crate::shards::replica::waiting::Wake;
 use crate::turn::effect::ReplyTo;
 use crate::turn::{Context, ControlGroup, LocalReplica, LocalRequest, Turn};
@@ -174,6 +175,17 @@ impl Shards {
                     self.reads.note_waiting(group);
                 }
             }
+            Arrival::Search(read) => {
+                if let Some(reply) =
+                    self.begin_search_read(group, waiter.to, read.search(), cx, turn)
+                {
+                    turn.answer(waiter.to, search::reply_of(reply));
+                } else if read.search().scope().is_some() {
+                    let replica = self.replicas.get_mut(&group).expect("it was found above");
+                    replica.clients.add_read(Waiting::Request(waiter, ShardRequest::Read(read)));
+                    self.reads.note_waiting(group);
+                }
+            }
             Arrival::Peek(read) => {
                 let read = Waiting::Request(waiter, ShardRequest::Read(read));
                 replica.admit(read, &mut self.scans, cx, turn);
@@ -284,6 +296,7 @@ impl Shards {
     /// Answers clients whose time ran out.
     pub(super) fn expire_requests(&mut self, cx: &Context, turn: &mut Turn) {
         self.replicas.update_each(|replica| {
+            replica.expire_searches(cx.now.instant, turn);
             replica.expire(&mut self.scans, cx, turn);
             replica.clients.has_pending()
         });

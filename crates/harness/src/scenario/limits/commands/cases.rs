@@ -10,7 +10,8 @@ const SIGNS_OF_SIZE: [&str; 7] = ["...", "count", "start", "min", "pattern", "WI
 const READS_WHOLE_KEY: [&str; 7] =
     ["hgetall", "hkeys", "hvals", "smembers", "copy", "linsert", "getbit"];
 /// The first three only store their count. The others change the server, and use no data.
-const EXEMPT: [&str; 5] = ["xsetid", "xgroup|create", "xgroup|setid", "client|kill", "config|set"];
+const EXEMPT: [&str; 6] =
+    ["xsetid", "xgroup|create", "xgroup|setid", "client|kill", "config|set", "ft.create"];
 /// Lua's `unpack` returns fewer than 8,000 values.
 const SCRIPT_WORDS_MAX: usize = 7_900;
 

@@ -157,6 +157,10 @@ fn range_of(waiting: &Waiting) -> Option<Span> {
             ShardRead::Count(_) | ShardRead::Counts(_) => {
                 Some(Span { spaces: Spaces::Databases, bounds: KeyRange::default() })
             }
+            ShardRead::Search(read) => {
+                let scope = read.scope()?;
+                Some(Span { spaces: scope.database.into(), bounds: scope.bounds() })
+            }
             ShardRead::List(ListRequest { filter, after: None, .. }) => {
                 Some(Span { spaces: filter.spaces, bounds: filter.range() })
             }
@@ -203,7 +207,7 @@ enum Obstacle<'a> {
     OldClock,
     Holder(&'a Holder),
     Queue,
-    /// A slot is about to change its owner.
+    /// A slot is about to change its owner, or a search holds back its writers.
     Hold,
     /// A new replica cannot catch up with the writes.
     CatchUp,

@@ -1,0 +1,40 @@
+//! The commands of indexes. `flotilla-search` parses their definitions and queries.
+
+use crate::arguments::{Arguments, ParseResult, is, syntax_error};
+use crate::table::{NONE, commands};
+use crate::{IndexAction, Parsed, SearchCommand};
+
+commands! {
+    "search" {
+        "ft.create", -5, NONE, [WRITE, NO_MULTI, NO_SCRIPT],
+            "index [ON HASH|JSON] [PREFIX count prefix...] [option...] SCHEMA field type...",
+            "Defines an index",
+            Parse(|a| on_index(a, IndexAction::Create(a.words[1..].to_vec())));
+        "ft.search", -3, NONE, [READ_ONLY, NO_MULTI, NO_SCRIPT, VERBOSE], "index query [option...]",
+            "Returns the hashes or documents that matched at one moment",
+            Parse(|a| on_index(a, IndexAction::Search(a.words[1..].to_vec())));
+        "ft.info", 2, NONE, [READ_ONLY, NO_MULTI, NO_SCRIPT, VERBOSE], "index",
+            "Describes an index, and counts its documents",
+            Parse(|a| on_index(a, IndexAction::Info));
+        "ft._list", 1, NONE, [READ_ONLY, NO_MULTI, NO_SCRIPT, VERBOSE], "",
+            "Returns the names of the database's indexes",
+            Parse(|_| Ok(Parsed::Search(Box::new(SearchCommand::List))));
+        "ft.dropindex", -2, NONE, [WRITE, NO_MULTI, NO_SCRIPT], "index [DD]",
+            "Drops an index; with DD, also deletes its documents", Parse(drop_index);
+    }
+}
+
+fn on_index(arguments: &Arguments, action: IndexAction) -> ParseResult {
+    let name = arguments.words[0].clone();
+    Ok(Parsed::Search(Box::new(SearchCommand::OnIndex { name, action })))
+}
+
+fn drop_index(arguments: &Arguments) -> ParseResult {
+    match &arguments.words[1..] {
+        [] => on_index(arguments, IndexAction::Drop),
+        // Some versions of redis-py send an empty word instead of none.
+        [word] if word.is_empty() => on_index(arguments, IndexAction::Drop),
+        [word] if is(word, "dd") => on_index(arguments, IndexAction::DropWithDocuments),
+        _ => Err(syntax_error()),
+    }
+}

@@ -1,0 +1,127 @@
+//! Indexes and searches on real nodes: protocols, shards, rights, flushes, kills and backups.
+
+use super::TestCluster;
+use crate::redis::Redis;
+use flotilla_api::redis::Value;
+
+fn connect(cluster: &TestCluster, node: usize) -> Redis {
+    Redis::at(cluster.spec(node).resp.expect("a Redis port"))
+}
+
+/// All values in the reply, with spaces between them.
+fn flat(value: &Value) -> String {
+    let joined = |values: Vec<&Value>| Vec::from_iter(values.into_iter().map(flat)).join(" ");
+    match value {
+        Value::Array(values) | Value::Set(values) => joined(values.iter().collect()),
+        Value::Pairs(pairs) => joined(pairs.iter().flat_map(|(key, value)| [key, value]).collect()),
+        Value::Bulk(text) | Value::Line(text) => String::from_utf8_lossy(text).into_owned(),
+        Value::Integer(number) => number.to_string(),
+        Value::Error(text) => text.clone(),
+        other => format!("{other:?}"),
+    }
+}
+
+fn ask(redis: &mut Redis, line: &str) -> String {
+    flat(&redis.try_run(line))
+}
+
+#[test]
+fn search_finds_the_keys_of_all_shards_through_any_node_and_after_kills() {
+    let mut cluster = TestCluster::start(3);
+    let mut redis = connect(&cluster, 0);
+    // Each shard needs several steps, and these hashes have pages.
+    let pad = "x".repeat(100_000);
+    redis.commit((0..100).map(|n| format!("HSET doc:{n} n {n} kind k{}", n % 3)));
+    for n in 0..100 {
+        redis.run(&format!("HSET doc:{n} pad {pad}"));
+    }
+    let create = "FT.CREATE docs PREFIX 1 doc: SCHEMA n NUMERIC kind TAG";
+    for line in ["SET doc:string 1", "HSET doc:bad n x", "HSET other n 1", create] {
+        redis.run(line);
+    }
+    assert_eq!(ask(&mut redis, create), "Index already exists");
+    // Most of them leave their pages in another shard.
+    for n in 90..100 {
+        redis.run(&format!("RENAME doc:{n} doc:moved{n}"));
+    }
+    let search = "FT.SEARCH docs @kind:{k0} SORTBY n DESC LIMIT 2 3 RETURN 1 n";
+    let found = "34 doc:moved93 n 93 doc:moved90 n 90 doc:87 n 87";
+    for node in 0..3 {
+        assert_eq!(ask(&mut connect(&cluster, node), search), found);
+    }
+    assert!(ask(&mut redis, "FT.INFO docs").contains("num_docs 100 hash_indexing_failures 1"));
+
+    cluster.kill_all();
+    for node in 0..3 {
+        cluster.restart(node);
+    }
+    cluster.wait_settled();
+    let mut redis = connect(&cluster, 1);
+    assert_eq!(ask(&mut redis, search), found);
+    redis.run("HELLO 3");
+    assert_eq!(
+        ask(&mut redis, "FT.SEARCH docs @n==7 RETURN 1 kind"),
+        "attributes  format STRING results id doc:7 extra_attributes kind k1 values  \
+         total_results 1 warning "
+    );
+    redis.run("FT.DROPINDEX docs DD");
+    assert_eq!(ask(&mut redis, "KEYS *"), "doc:bad doc:string other");
+    assert!(ask(&mut redis, search).contains("no such index"));
+}
+
+#[test]
+fn indexes_follow_databases_rights_flushes_and_backups() {
+    let cluster = TestCluster::small();
+    let mut admin = connect(&cluster, 0);
+    for line in [
+        "HSET shop/1 t a",
+        "FT.CREATE all SCHEMA t TAG",
+        "FT.CREATE news PREFIX 1 news/ SCHEMA t TAG",
+        "SELECT 1",
+        "FT.CREATE all SCHEMA t TAG",
+    ] {
+        admin.run(line);
+    }
+    assert_eq!(ask(&mut admin, "FT.SEARCH all *"), "0");
+
+    let token = cluster.succeed(&["user", "create", "shop", "--write", "shop/", "--read", "news/"]);
+    let mut user = connect(&cluster, 0);
+    user.run(&format!("AUTH {}", token.trim()));
+    user.run("FT.CREATE shop PREFIX 1 shop/ SCHEMA t TAG");
+    assert_eq!(ask(&mut user, "FT.SEARCH shop @t:{a}"), "1 shop/1 t a");
+    assert_eq!(ask(&mut user, "FT.SEARCH news *"), "0");
+    assert_eq!(ask(&mut user, "FT._LIST"), "news shop");
+    for line in [
+        "FT.SEARCH all *",
+        "FT.INFO all",
+        "FT.DROPINDEX news",
+        "FT.CREATE wide PREFIX 2 shop/ news/ SCHEMA t TAG",
+    ] {
+        assert!(ask(&mut user, line).starts_with("NOPERM"), "{line}");
+    }
+
+    admin.run("FLUSHDB");
+    assert_eq!(ask(&mut admin, "FT._LIST"), "");
+    let backup = cluster.path("backup").display().to_string();
+    cluster.succeed(&["backup", &backup]);
+    admin.run("FLUSHALL");
+    assert_eq!(ask(&mut user, "FT._LIST"), "");
+
+    let target = TestCluster::small();
+    target.succeed(&["restore", &backup]);
+    let mut redis = connect(&target, 0);
+    assert_eq!(ask(&mut redis, "FT._LIST"), "all news shop");
+    assert_eq!(ask(&mut redis, "FT.SEARCH all * NOCONTENT"), "1 shop/1");
+}
+
+#[test]
+fn commands_outside_the_subset_and_searches_within_transactions_are_refused() {
+    let cluster = TestCluster::small();
+    let mut redis = connect(&cluster, 0);
+    redis.run("FT.CREATE all SCHEMA t TAG");
+    assert!(ask(&mut redis, "FT.AGGREGATE all *").contains("not supported: see docs/guides/"));
+    let script = "EVAL return(redis.call('FT.SEARCH','all','*')) 0";
+    assert!(ask(&mut redis, script).contains("not allowed from script"));
+    redis.run("MULTI");
+    assert!(ask(&mut redis, "FT.SEARCH all *").contains("not allowed"));
+}

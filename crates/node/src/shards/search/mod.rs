@@ -1,0 +1,122 @@
+//! A leader's part of searches (decision 112): it keeps their views, lists the changes since a
+//! view, and holds back writers. The threads that read rows evaluate the queries.
+
+pub(crate) mod hold;
+pub(crate) mod views;
+
+use super::Shards;
+use super::replica::Replica;
+use super::replica::waiting::Wake;
+use crate::turn::effect::{RangeJob, ReplyTo, SearchJob};
+use crate::turn::{Context, Turn};
+use flotilla_protocol::request::{FailureReason, Reply};
+use flotilla_protocol::search::{HoldId, SearchRead, SearchReply};
+use flotilla_protocol::transaction::ShardReply;
+use flotilla_search::Changes;
+use flotilla_state_machine::ShardView;
+use flotilla_types::{GroupId, Instant};
+use hold::Hold;
+use views::Views;
+
+/// Part of the state of a leader, so a search starts again after an election.
+#[derive(Debug, Default)]
+pub(crate) struct Searches {
+    pub(crate) views: Views,
+    pub(crate) hold: Hold,
+}
+
+pub(crate) fn reply_of(reply: SearchReply) -> Reply {
+    Reply::Shard(ShardReply::Search(reply))
+}
+
+impl Replica {
+    fn searches(&mut self) -> Option<&mut Searches> {
+        self.leader.as_mut().map(|leader| &mut leader.searches)
+    }
+
+    /// Call this with each tick, before the waiting requests are woken.
+    pub(super) fn expire_searches(&mut self, now: Instant, turn: &mut Turn) {
+        if let Some(searches) = self.searches() {
+            searches.views.expire(now);
+            searches.hold.expire(now, &mut turn.stats);
+        }
+    }
+
+    pub(super) fn note_checkpoint_for_searches(&mut self) {
+        if let Some(searches) = self.searches() {
+            searches.views.note_checkpoint();
+        }
+    }
+}
+
+impl Shards {
+    /// Returns the reply, unless the request continues as a linearizable read, or on a thread.
+    pub(super) fn begin_search_read(
+        &mut self,
+        group: GroupId,
+        to: ReplyTo,
+        read: &SearchRead,
+        cx: &Context,
+        turn: &mut Turn,
+    ) -> Option<SearchReply> {
+        let Some(searches) = self.replicas.get_mut(&group).and_then(Replica::searches) else {
+            return Some(SearchReply::InDoubt);
+        };
+        match read {
+            SearchRead::Open { scope, hold: Some(id), .. } => {
+                let time = cx.plus_round_trips(hold::TIME, hold::ROUND_TRIPS);
+                let wait = searches.hold.join(*id, scope, time, cx.now.instant).err()?;
+                Some(SearchReply::HoldLater { ms: wait.as_millis() as u32 + 1 })
+            }
+            SearchRead::Open { hold: None, .. } | SearchRead::Check { .. } => None,
+            SearchRead::Evaluate { view, task } => {
+                let Some(view) = searches.views.get(*view) else {
+                    return Some(SearchReply::InDoubt);
+                };
+                let job = SearchJob::new(to, view, task, Changes::default(), cx.config.fault);
+                turn.effects.scans.push(RangeJob::Search(job));
+                None
+            }
+            SearchRead::Close { hold, view } => {
+                if let Some(view) = view {
+                    searches.views.close(*view);
+                }
+                if let Some(id) = hold {
+                    self.leave_hold(group, *id, cx, turn);
+                }
+                Some(SearchReply::Closed)
+            }
+        }
+    }
+
+    /// The writers continue if no other search holds them.
+    pub(crate) fn leave_hold(&mut self, group: GroupId, id: HoldId, cx: &Context, turn: &mut Turn) {
+        let Some(replica) = self.replicas.get_mut(&group) else { return };
+        let Some(searches) = replica.searches() else { return };
+        if searches.hold.leave(id, cx.now.instant, &mut turn.stats) {
+            replica.wake(Wake::Credit, &mut self.scans, cx, turn);
+            self.replicas.mark_dirty(group);
+        }
+    }
+
+    pub(super) fn handle_shard_viewed(
+        &mut self,
+        to: ReplyTo,
+        view: ShardView,
+        until: Instant,
+        turn: &mut Turn,
+    ) {
+        let Some(searches) = self.replicas.find_mut(view.replica()).and_then(Replica::searches)
+        else {
+            return turn.answer(to, reply_of(SearchReply::InDoubt));
+        };
+        match searches.views.add(view, until, turn.next_number()) {
+            Some(id) => turn.answer(to, reply_of(SearchReply::Opened(id))),
+            None => {
+                let detail =
+                    format!("the shard has reached its limit of {} searches", views::VIEWS_MAX);
+                turn.refuse(to, FailureReason::Overloaded, detail);
+            }
+        }
+    }
+}

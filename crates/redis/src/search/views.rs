@@ -1,0 +1,210 @@
+//! One try of a search: a view of each shard, and the two rounds that give them a common moment.
+//!
+//! The first round takes the views. The second begins when all have answered, and asks whether a
+//! write has affected the result since. If none has, all views were true between the rounds.
+
+use super::definitions::Index;
+use bytes::Bytes;
+use flotilla_api::http::TIMEOUT_DEFAULT;
+use flotilla_api::redis::Value;
+use flotilla_gateway::{Gateway, PendingResult, TypedRequest, requests};
+use flotilla_protocol::request::Failure;
+use flotilla_protocol::search::{HoldId, Scope, SearchRead, SearchReply, ViewId};
+use flotilla_search::{Answer, Step, Task, WantedPage};
+use flotilla_types::{Instant, Key, Outcome, ShardId, Timestamp, planted_bug};
+use futures_util::future::try_join_all;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// The pages that are fetched at once.
+const PAGES_MAX: usize = 64;
+
+/// Why a try has ended without a result.
+pub(super) enum Setback {
+    /// A write may have affected the result.
+    Conflict,
+    HoldLater(Duration),
+    /// These matches have expired fields.
+    Due(Vec<Key>),
+    Failed(Failure),
+    /// The reply to the command.
+    Final(Value),
+}
+
+impl From<Failure> for Setback {
+    fn from(failure: Failure) -> Setback {
+        Setback::Failed(failure)
+    }
+}
+
+/// Dropping it closes the views, and ends the hold.
+pub(super) struct Views<'a> {
+    node: &'a dyn Gateway,
+    index: &'a Index,
+    search: &'a [Bytes],
+    deadline: Instant,
+    hold: Option<HoldId>,
+    shards: Vec<View>,
+}
+
+pub(super) struct View {
+    shard: ShardId,
+    scope: Scope,
+    id: Option<ViewId>,
+    /// The shard's clock in the second round.
+    pub(super) checked_until: Timestamp,
+}
+
+impl View {
+    pub(super) fn has_key(&self, key: &Key) -> bool {
+        self.scope.slots.has_key(key)
+    }
+
+    fn id(&self) -> ViewId {
+        self.id.expect("the first round has succeeded")
+    }
+}
+
+impl<'a> Views<'a> {
+    /// The first round. One shard needs no second one, and so no hold.
+    pub(super) async fn open(
+        node: &'a dyn Gateway,
+        index: &'a Index,
+        search: &'a [Bytes],
+        deadline: Instant,
+        hold: Option<HoldId>,
+    ) -> Result<Views<'a>, Setback> {
+        let prefixes = index.schema.distinct_prefixes();
+        let view_of = |(shard, slots)| {
+            let scope = Scope { slots, database: index.database, prefixes: prefixes.clone() };
+            View { shard, scope, id: None, checked_until: Timestamp(0) }
+        };
+        let shards: Vec<View> = node.slots().iter().map(view_of).collect();
+        let hold = hold.filter(|_| shards.len() > 1);
+        let mut views = Views { node, index, search, deadline, hold, shards };
+        let lifetime_ms = deadline.saturating_since(node.now()).as_millis() as u32;
+        let open = |view: &View| {
+            let read = SearchRead::Open { scope: view.scope.clone(), hold, lifetime_ms };
+            views.send(requests::search(view.shard, read))
+        };
+        let replies: Vec<_> = views.shards.iter().map(open).collect();
+        // All replies are awaited, so that each view is closed again.
+        let mut setback = None;
+        let mut wait_ms = 0;
+        for (view, reply) in views.shards.iter_mut().zip(replies) {
+            match reply.await {
+                Ok(SearchReply::Opened(id)) => view.id = Some(id),
+                Ok(SearchReply::HoldLater { ms }) => {
+                    wait_ms = wait_ms.max(ms);
+                    setback = Some(Setback::HoldLater(Duration::from_millis(wait_ms.into())));
+                }
+                Ok(_) => setback = Some(Setback::Conflict),
+                Err(failure) => setback = Some(Setback::Failed(failure)),
+            }
+        }
+        setback.map_or(Ok(views), Err)
+    }
+
+    /// The second round. It also checks that the index still exists, because a flush or
+    /// `FT.DROPINDEX DD` deletes its documents one after the other.
+    pub(super) async fn check(&mut self) -> Result<(), Setback> {
+        let definition = self.send(requests::get(self.index.key()));
+        let mut needs_round = self.shards.len() > 1;
+        planted_bug!(self.node, SearchInOneRound, needs_round = false);
+        if needs_round {
+            let task = self.task(Step::Check).encode();
+            let check = async |view: &View| {
+                let read = SearchRead::Check {
+                    scope: view.scope.clone(),
+                    hold: self.hold,
+                    view: view.id(),
+                    task: task.clone(),
+                };
+                match answer_of(self.send(requests::search(view.shard, read)).await?)? {
+                    Answer::Unchanged(clock) => Ok(clock),
+                    _ => Err(wrong_answer()),
+                }
+            };
+            let clocks = try_join_all(self.shards.iter().map(check)).await?;
+            for (view, clock) in self.shards.iter_mut().zip(clocks) {
+                view.checked_until = clock;
+            }
+        }
+        self.index.check_row(definition.await?.row).map_err(Setback::Final)
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = &View> {
+        self.shards.iter()
+    }
+
+    /// Runs a step, with the pages that it needs from other shards.
+    pub(super) async fn run(&self, view: &View, step: Step) -> Result<Answer, Setback> {
+        let mut task = self.task(step);
+        loop {
+            let read = SearchRead::Evaluate { view: view.id(), task: task.encode() };
+            match answer_of(self.send(requests::search(view.shard, read)).await?)? {
+                Answer::NeedsPages(wanted) => self.fetch(&wanted, &mut task.pages).await?,
+                answer => return Ok(answer),
+            }
+        }
+    }
+
+    /// A page that has changed since the view is gone.
+    async fn fetch(
+        &self,
+        wanted: &[WantedPage],
+        pages: &mut BTreeMap<Key, Bytes>,
+    ) -> Result<(), Setback> {
+        for wanted in wanted.chunks(PAGES_MAX) {
+            let gets = wanted.iter().map(|page| self.send(requests::get(page.key.clone())));
+            for (page, found) in wanted.iter().zip(try_join_all(gets).await?) {
+                let row = found.row.filter(|row| page.accepts(&row.value));
+                pages.insert(page.key.clone(), row.ok_or(Setback::Conflict)?.value);
+            }
+        }
+        Ok(())
+    }
+
+    fn task(&self, step: Step) -> Task {
+        Task {
+            database: self.index.database,
+            definition: self.index.words.clone(),
+            search: self.search.to_vec(),
+            step,
+            pages: BTreeMap::new(),
+        }
+    }
+
+    fn send<T>(&self, request: TypedRequest<T>) -> PendingResult<T> {
+        let time_left = self.deadline.saturating_since(self.node.now());
+        request.send(self.node, time_left.min(TIMEOUT_DEFAULT))
+    }
+
+    pub(super) fn is_late(&self) -> bool {
+        self.node.now() >= self.deadline
+    }
+}
+
+impl Drop for Views<'_> {
+    fn drop(&mut self) {
+        for view in self.shards.iter().filter(|view| view.id.is_some() || self.hold.is_some()) {
+            let close = SearchRead::Close { hold: self.hold, view: view.id };
+            // If it is lost, both end with their time.
+            drop(requests::search(view.shard, close).send(self.node, TIMEOUT_DEFAULT));
+        }
+    }
+}
+
+fn answer_of(reply: SearchReply) -> Result<Answer, Setback> {
+    let SearchReply::Answer(bytes) = reply else { return Err(Setback::Conflict) };
+    match Answer::decode(bytes).map_err(|_| wrong_answer())? {
+        Answer::Conflict => Err(Setback::Conflict),
+        Answer::Due(keys) => Err(Setback::Due(keys)),
+        Answer::Refused(message) => Err(Setback::Final(Value::error(message))),
+        answer => Ok(answer),
+    }
+}
+
+pub(super) fn wrong_answer() -> Setback {
+    Setback::Failed(Failure::wrong_reply(Outcome::NotApplied))
+}

@@ -1,0 +1,110 @@
+//! The keys of one shard at one moment, for the many steps of a search.
+
+use super::budget::Budget;
+use super::key::read_chunks;
+use super::scan::{Row, SharedView, Source};
+use crate::apply::Applier;
+use crate::format::rows::decode_head;
+use flotilla_protocol::request::Reply;
+use flotilla_protocol::watch::{Listed, Position};
+use flotilla_storage::store::layout::{GENERATION_PREFIX_BYTES, RowPrefix};
+use flotilla_storage::store::{StateStore, StoreError, StoreView};
+use flotilla_types::{Key, KeyRange, ReplicaKey, Slots, Stored, Timestamp, ValueType};
+use std::sync::Arc;
+
+/// It hides the keys of other slots, and those that had expired at its moment.
+#[derive(Clone, Debug)]
+pub struct ShardView {
+    replica: ReplicaKey,
+    row_prefix: RowPrefix,
+    view: SharedView,
+    slots: Slots,
+    position: Position,
+    clock: Timestamp,
+}
+
+impl<S: StateStore> Applier<S> {
+    /// `None` if the replica has stopped or left. The inner error is the reply if it lacks slots.
+    pub fn view_shard(
+        &self,
+        replica: ReplicaKey,
+        slots: Slots,
+    ) -> Result<Option<Result<ShardView, Box<Reply>>>, StoreError> {
+        let Some(loaded) = self.running(replica) else { return Ok(None) };
+        let state = &loaded.state;
+        if !state.ownership.covers(slots) {
+            return Ok(Some(Err(Box::new(loaded.moved()))));
+        }
+        let mut view = self.store.view()?;
+        view.keep_only(&loaded.prefix);
+        Ok(Some(Ok(ShardView {
+            replica,
+            row_prefix: state.row_prefix(replica),
+            view: SharedView(Arc::new(view)),
+            slots,
+            position: Position::of(state.version),
+            clock: state.clock,
+        })))
+    }
+}
+
+impl ShardView {
+    pub fn replica(&self) -> ReplicaKey {
+        self.replica
+    }
+
+    /// It contains exactly the changes up to this position.
+    pub fn position(&self) -> Position {
+        self.position
+    }
+
+    pub fn get(&self, key: &Key) -> Result<Option<Stored>, StoreError> {
+        if !self.slots.has_key(key) {
+            return Ok(None);
+        }
+        let row_key = self.row_prefix.key_row(key.space(), key.as_bytes());
+        let Some(row) = self.view.0.get(&row_key)? else { return Ok(None) };
+        let (head, inline) = decode_head(&row_key[GENERATION_PREFIX_BYTES..], row)?;
+        self.stored(&Row { key: key.clone(), head, inline })
+    }
+
+    /// Adds the first values of this type in the ranges to `found`. It stops after passing
+    /// `bytes_max` bytes of any rows, and then returns the last key.
+    pub fn list(
+        &self,
+        ranges: &[KeyRange],
+        value_type: ValueType,
+        bytes_max: usize,
+        found: &mut Vec<(Key, Stored)>,
+    ) -> Result<Option<Key>, StoreError> {
+        let mut budget = Budget::of(bytes_max);
+        let mut add = |row: Row| {
+            if row.head.tag.value_type != value_type {
+                return Ok(0);
+            }
+            let Some(stored) = self.stored(&row)? else { return Ok(0) };
+            let chunk_bytes = stored.value.len() - row.inline.len();
+            found.push((row.key, stored));
+            Ok(chunk_bytes)
+        };
+        for range in ranges {
+            let source = Source::new(&*self.view.0, self.replica, self.row_prefix, range);
+            let listed = source.walk(&mut budget, |slot| self.slots.contains(slot), &mut add)?;
+            if let Listed::Through(last) = listed {
+                return Ok(Some(last));
+            }
+        }
+        Ok(None)
+    }
+
+    fn stored(&self, Row { key, head, inline }: &Row) -> Result<Option<Stored>, StoreError> {
+        if head.is_expired(self.clock) {
+            return Ok(None);
+        }
+        let value = match head.chunks {
+            0 => inline.clone(),
+            _ => read_chunks(&*self.view.0, self.row_prefix, key, *head)?,
+        };
+        Ok(Some(Stored { head: *head, value }))
+    }
+}
