@@ -60,6 +60,8 @@ flotilla_types::listed_enum! {
         Expiry,
         /// A cache evicted a key.
         Eviction,
+        /// A search returned a state of its index.
+        Search,
         /// A node answered a forwarded request.
         Forward,
         /// A leader read entries from its disk for a follower.

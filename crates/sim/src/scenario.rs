@@ -61,6 +61,8 @@ flotilla_types::listed_enum! {
         Networks,
         /// Like `calls`, with only a job queue and a cache that overflows.
         Evictions,
+        /// Like `calls`, with only searches and the writers of their indexes.
+        Searches,
     }
 }
 
@@ -82,12 +84,12 @@ impl Family {
 
     /// Whether an operator splits and merges shards.
     pub(crate) fn reshards(self) -> bool {
-        matches!(self, Family::Split | Family::Calls | Family::Evictions)
+        matches!(self, Family::Split | Family::Calls | Family::Evictions | Family::Searches)
     }
 
     /// Whether it runs executors and Redis clients.
     pub(crate) fn has_calls(self) -> bool {
-        matches!(self, Family::Calls | Family::Evictions | Family::Networks)
+        matches!(self, Family::Calls | Family::Evictions | Family::Searches | Family::Networks)
     }
 }
 
@@ -347,8 +349,8 @@ impl Scenario {
                     spread_delay: SPREAD_DELAY,
                 });
             }
-            Family::Calls | Family::Evictions => {
-                if self.family == Family::Evictions {
+            Family::Calls | Family::Evictions | Family::Searches => {
+                if self.family != Family::Calls {
                     self.formats = Formats::SUPPORTED;
                 }
                 self.workload.clients = 1;
@@ -491,7 +493,8 @@ fn draw_faults(scenario: &Scenario, rng: &mut Rng) -> Vec<Fault> {
         | Family::Feeds
         | Family::Split
         | Family::Calls
-        | Family::Evictions => {
+        | Family::Evictions
+        | Family::Searches => {
             vec![Reconnect, Reconnect, Crash, Isolation, Pause, OneWayCut, Operator]
         }
         Family::Retries => vec![Isolation, Isolation, Pause, SlowStore, Crash],
@@ -537,7 +540,7 @@ mod tests {
             );
             // A seed of `feeds` has two clusters, and less time for each.
             let seconds_min = match scenario.family {
-                Family::Calls | Family::Evictions => 12,
+                Family::Calls | Family::Evictions | Family::Searches => 12,
                 Family::Feeds | Family::Split => 20,
                 _ => 60,
             };

@@ -61,12 +61,14 @@ pub(crate) const DISCONNECTS: &str = "disconnects";
 pub const ONE_WRITER: &str = "one writer";
 pub(crate) const CACHES: &str = "caches";
 pub(crate) const EVICTIONS: &str = "evictions";
+pub(crate) const SEARCHES: &str = "searches";
 const EVENTS: &str = "keyspace events";
 /// A run of this family can continue after a violation of these properties.
 pub(crate) const PROPERTIES: &[&str] = &[
     CACHES,
     EVENTS,
     EVICTIONS,
+    SEARCHES,
     COUNTERS,
     SCRIPTS,
     PAGES,

@@ -17,6 +17,7 @@ use flotilla_protocol::recipient::Recipient;
 use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
 use flotilla_protocol::sentinel::Observation;
 use flotilla_protocol::terms::PackedTerms;
+use flotilla_protocol::transaction::ShardRead;
 use flotilla_redis::sentinel::SentinelNode;
 use flotilla_types::{
     ClusterId, EventClasses, Feature, GroupId, IdSet, Instant, Key, NodeId, PlantedFault, Purpose,
@@ -41,7 +42,7 @@ pub struct Port {
     plant: Option<PlantedFault>,
     rng: RefCell<Rng>,
     view: RefCell<View>,
-    pub(super) reactor: Reactor,
+    pub(super) reactor: Rc<Reactor>,
     garbage: RefCell<IdSet<ShardId>>,
     sweeper: Cell<Option<Rc<Promise<ShardList>>>>,
     slow_scripts: Scripts,
@@ -91,7 +92,7 @@ impl Port {
             plant,
             rng: RefCell::new(rng),
             view: RefCell::new(view),
-            reactor,
+            reactor: Rc::new(reactor),
             garbage: RefCell::default(),
             sweeper: Cell::default(),
             abandoned_queues: RefCell::default(),
@@ -139,6 +140,10 @@ impl Port {
     fn should_fail(&self, request: &Request) -> bool {
         request.is_write() && self.calls.injects_failures() && self.below(WRITES_PER_FAILURE) == 0
     }
+}
+
+fn is_round_of_search(request: &Request) -> bool {
+    matches!(request.shard_read(), Some(ShardRead::Search(read)) if read.scope().is_some())
 }
 
 fn is_sweep(transaction: &Transaction) -> bool {
@@ -196,6 +201,15 @@ impl Gateway for Port {
         if self.should_fail(&request) {
             let failure = Failure::not_applied(FailureReason::Overloaded, "injected");
             return Box::pin(ready(Reply::Failed(failure)));
+        }
+        if is_round_of_search(&request) && self.calls.injects_failures() && self.below(2) == 0 {
+            // Writes then fit between the moments at which the shards answer.
+            let delay = self.sleep_up_to(1 << self.below(10));
+            let reactor = Rc::clone(&self.reactor);
+            return Box::pin(async move {
+                delay.await;
+                reactor.send(request, terms, timeout).await
+            });
         }
         // With sessions, the node recovers lost replies. `Services::submit` loses them behind it.
         let loses_reply = !self.allows(Feature::Sessions) && self.should_fail(&request);

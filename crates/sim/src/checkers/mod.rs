@@ -111,6 +111,9 @@ pub fn planted(fault: PlantedFault) -> (Family, &'static str) {
             (Family::Calls, calls::ONE_WRITER)
         }
         EvictionFromWrongDatabase | EvictionIgnoresVersion => (Family::Evictions, calls::EVICTIONS),
+        SearchInOneRound | SearchComparesResults | SearchChecksOnlyNewValues => {
+            (Family::Searches, calls::SEARCHES)
+        }
         TrackersNotClosed | MultiNotTracked => (Family::Calls, calls::CACHES),
         ReceiptNotChecked => (Family::Calls, calls::JOBS),
         CancelledTicketAccepted | PreparedTicketIgnored | ResultsForgottenSilently | RunIgnored => {

@@ -2,7 +2,7 @@
 //! of docs/guides/redis-clients.md.
 
 use super::pipelines::BATCH_REFUSAL;
-use super::{Client, Words, documents, words};
+use super::{Client, Words, documents, searches, words};
 use crate::calls::socket::{Admin, NoTools, Socket, SocketState};
 use crate::calls::{PAGES, PIPELINES, SCRIPTS};
 use flotilla_api::redis::{OUTCOME_UNKNOWN, Protocol, Value};
@@ -95,7 +95,7 @@ impl Connection<'_> {
                 Err(Outcome::NotApplied)
             }
             Value::Error(ref text)
-                if failures > 0 && !is_damage(&reply) && !documents::is_expected(&reply) =>
+                if failures > 0 && !is_damage(&reply) && !is_expected(&reply) =>
             {
                 failures -= 1;
                 if let Some(command) = &observed
@@ -145,7 +145,7 @@ impl Client {
     /// The commands of all workloads are valid, so an error shows that one has seen wrong data.
     pub(super) fn check_reply(&self, reply: Value) -> Result<Value, Outcome> {
         match &reply {
-            Value::Error(text) if !documents::is_expected(&reply) => {
+            Value::Error(text) if !is_expected(&reply) => {
                 let property = if is_damage(&reply) { PAGES } else { SCRIPTS };
                 self.calls.fail(property, format!("a command failed: {text}"));
                 Err(Outcome::Unknown)
@@ -153,6 +153,10 @@ impl Client {
             _ => Ok(reply),
         }
     }
+}
+
+fn is_expected(error: &Value) -> bool {
+    documents::is_expected(error) || searches::is_expected(error)
 }
 
 fn outcome_of(error: &str) -> Outcome {

@@ -14,6 +14,7 @@ pub(super) mod ledger;
 pub(super) mod messages;
 pub(super) mod pipelines;
 pub(super) mod rush;
+mod searches;
 pub(super) mod trims;
 mod watched_keys;
 
@@ -134,6 +135,9 @@ impl Listener {
     }
 
     pub(super) fn usual_clients(self: &Rc<Self>, family: Family) -> Vec<Pending<()>> {
+        if family == Family::Searches {
+            return vec![Box::pin(self.connect().repeat(searches::step))];
+        }
         if family == Family::Evictions {
             return vec![
                 Box::pin(self.connect().repeat(evictions::step)),
