@@ -15,6 +15,8 @@ pub struct Limits {
     pub value_bytes_max: usize,
     /// A time to live must not overflow from now.
     pub now: Timestamp,
+    /// Only commands with [`Flags::VERBOSE`] may use it, because others can get an earlier level.
+    pub format_level: u32,
 }
 
 /// The arguments after the name of a command. Their number matches its arity.

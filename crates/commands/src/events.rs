@@ -46,6 +46,7 @@ impl Event {
     pub const EXPIRE: Event = Event::new(EventClasses::GENERIC, "expire");
     pub const PERSIST: Event = Event::new(EventClasses::GENERIC, "persist");
     pub const SET: Event = Event::new(EventClasses::STRING, "set");
+    pub const JSON_SET: Event = Event::new(EventClasses::MODULE, "json.set");
     pub const EXPIRED: Event = Event::new(EventClasses::EXPIRED, "expired");
     pub const EVICTED: Event = Event::new(EventClasses::EVICTED, "evicted");
     /// Redis has it in the class `h`, and Valkey in `x`.

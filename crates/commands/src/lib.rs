@@ -72,5 +72,5 @@ pub use pass::{
 };
 pub use plan::{Plan, Shape, reply_not_kept};
 pub use request::{Answer, CallReply, CallRequest, Caller, Note, reply_bytes, unshare};
-pub use table::{Command, Flags, LookupError};
+pub use table::{Command, Flags, LookupError, Module};
 pub use tree::{DetachedPages, SweepStep};

@@ -86,7 +86,9 @@ impl Shape {
             Shape::Count => Value::Integer(count),
             Shape::Sum => Value::Integer(sum),
             Shape::Length => Value::Integer(head.map_or(0, |head| head.value_bytes.into())),
-            Shape::Type => Value::Status(head.map_or("none", |head| head.tag.value_type.name())),
+            Shape::Type => {
+                Value::Status(head.map_or("none", |head| head.tag.value_type.redis_name()))
+            }
             Shape::Ttl { unit_ms } => time(unit_ms, |head| head.read_at.0),
             Shape::Deadline { unit_ms } => time(unit_ms, |_| 0),
             Shape::IfPresent(reply) => head.map_or(Value::Null, |_| *reply),

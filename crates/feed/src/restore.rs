@@ -377,7 +377,8 @@ impl Block {
     /// A feature of the highest level that its rows need, beyond those of its format.
     pub fn newest_feature(&self) -> Option<Feature> {
         let tests = [
-            (Feature::DeferredRemovals, is_deferred_removal as fn(&KeyChange) -> bool),
+            (Feature::Documents, is_document as fn(&KeyChange) -> bool),
+            (Feature::DeferredRemovals, is_deferred_removal),
             (Feature::FieldDeadlines, has_field_deadlines),
             (Feature::Functions, is_library),
         ];
@@ -393,6 +394,10 @@ fn is_deferred_removal(row: &KeyChange) -> bool {
     let has_stale_entries =
         row.tag.has_pages && row.value.get(Pages::BYTES) == Some(&Pages::STALE_HEAD_FORMAT);
     has_stale_entries || row.key.internal_name(Purpose::Detached).is_some()
+}
+
+fn is_document(row: &KeyChange) -> bool {
+    row.tag.is_document()
 }
 
 fn has_field_deadlines(row: &KeyChange) -> bool {

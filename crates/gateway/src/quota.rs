@@ -95,7 +95,7 @@ async fn read_present<'a>(
             present.insert(key, Stored { head, page_bytes: 0 });
         }
     }
-    let collections = present.iter().filter(|(_, stored)| !stored.head.tag.is_string());
+    let collections = present.iter().filter(|(_, stored)| stored.head.tag.is_collection());
     for (key, result) in read(collections.map(|(key, _)| *key).collect(), Operation::Get).await? {
         if let OperationResult::Value { tag, value, .. } = result {
             present
@@ -135,7 +135,7 @@ fn growth(writes: &mut dyn Iterator<Item = &Mutation>, present: &Present) -> BTr
     let mut growth = BTreeMap::new();
     for write @ Mutation { key, condition, .. } in writes {
         let stored = present.get(key);
-        let is_collection = stored.is_some_and(|stored| !stored.head.tag.is_string());
+        let has_other_type = stored.is_some_and(|stored| !stored.head.tag.is_string());
         let frees_pages = matches!(write.change, Change::Put { .. } | Change::Delete);
         let length_of = |stored: &Stored| {
             u64::from(stored.head.value_bytes) + if frees_pages { stored.page_bytes } else { 0 }
@@ -143,7 +143,7 @@ fn growth(writes: &mut dyn Iterator<Item = &Mutation>, present: &Present) -> BTr
         let earlier = lengths.get(key).copied();
         let old = earlier.unwrap_or(stored.map(length_of));
         let new = match earlier {
-            None if is_collection && condition.requires_string() => continue,
+            None if has_other_type && condition.requires_string() => continue,
             None if !condition.holds(stored.map(|stored| stored.head.version)) => continue,
             // The version after an earlier write is unknown, so the condition may be false.
             Some(_) if !condition.is_always() => old.max(write.length_after(old)),

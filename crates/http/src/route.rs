@@ -377,7 +377,7 @@ impl<'a> Route<'a> {
                 Some(&["timeout", "restore", "file", "previous", "checksum", "blocks", "last"])
             }
             Route::Users => Some(&["timeout", "hashes"]),
-            Route::KvPut(_) => Some(&["timeout", "ttl", "db"]),
+            Route::KvPut(_) => Some(&["timeout", "ttl", "type", "db"]),
             Route::KvIncrement(_) => Some(&["timeout", "by", "db"]),
             Route::Scan => Some(SCAN_PARAMETERS),
             Route::Libraries | Route::LibraryGet(_) | Route::LibraryDelete(_) => Some(&["timeout"]),

@@ -4,7 +4,7 @@ use crate::collection::{CollectionFields, parse_db};
 use crate::record::{Draft, Field, Record, excerpt, is_same_name};
 use crate::{InputOptions, Warnings};
 use anyhow::{anyhow, bail, ensure};
-use flotilla_api::http::Text;
+use flotilla_api::http::{Text, parse_document};
 use flotilla_commands::functions::library_name;
 use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;
@@ -80,6 +80,7 @@ impl Object<'_> {
         }
         let mut draft = Draft::default();
         let mut has_null_value = false;
+        let mut is_document = false;
         let mut collection = CollectionFields::default();
         for (name, json) in self.fields() {
             let is_null = json.get() == "null";
@@ -88,6 +89,7 @@ impl Object<'_> {
                 Some(_) if is_null => {}
                 Some(field) => dialect.set(&mut draft, field, name, json, options)?,
                 None if name == "db" => draft.space = parse_db(json.get())?,
+                None if name == "type" && json.get() == "\"json\"" => is_document = true,
                 None if self.is_collection(options) && collection.set(name, json.get()) => {}
                 None if name == "error" && is_null => {}
                 None => {
@@ -114,7 +116,12 @@ impl Object<'_> {
         } else if draft.value.is_none() && has_null_value {
             draft.value = Some(value_text("value", RawValue::NULL, options)?.into_bytes());
         }
-        draft.finish(line)
+        let record = draft.finish(line)?;
+        if is_document {
+            parse_document(&record.value, usize::MAX)
+                .map_err(|problem| anyhow!("`value` is not a document: {}", problem.detail))?;
+        }
+        Ok(Record { is_document, ..record })
     }
 
     /// A user's records may have the same fields, but then the options name them.

@@ -114,6 +114,9 @@ fn paths_end_at_their_limits() {
     }
     let deepest = nested(DEPTH_MAX);
     assert_eq!(select(&format!("${}.a", "..*".repeat(9)), &deepest), Err(Error::TooMuchWork));
+    let text = format!("[\"{}\"]", "a".repeat(STEPS_MAX / 10));
+    assert_eq!(select("$[?@ =~ 'b']", &text).as_deref(), Ok(""));
+    assert_eq!(select("$[?@ =~ 'a{300}b']", &text), Err(Error::TooMuchWork));
     // Each filter begins again at the root, so this path needs the largest stack.
     let descent = format!("${}[?", "[0]".repeat(DEPTH_MAX - 2));
     let path = descent.repeat(PATH_NESTING_MAX) + "@" + &"]".repeat(PATH_NESTING_MAX);

@@ -2,6 +2,7 @@
 
 use crate::{DEPTH_MAX, Error, VALUES_MAX};
 use std::cmp::Ordering;
+use std::collections::BTreeMap;
 
 /// `==` also compares the order of members, and the kinds of numbers. [`Value::equals`] does not.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -118,6 +119,33 @@ impl Value {
             }
             _ => self == other,
         }
+    }
+
+    /// Applies a merge patch (RFC 7396).
+    pub fn merge(&mut self, patch: &Value) {
+        let Value::Object(changes) = patch else { return self.clone_from(patch) };
+        let mut members = match std::mem::take(self) {
+            Value::Object(members) => members,
+            _ => Vec::new(),
+        };
+        let mut unused: BTreeMap<&str, &Value> =
+            changes.iter().map(|(name, change)| (name.as_str(), change)).collect();
+        members.retain_mut(|(name, value)| match unused.remove(name.as_str()) {
+            Some(Value::Null) => false,
+            Some(change) => {
+                value.merge(change);
+                true
+            }
+            None => true,
+        });
+        for (name, change) in changes {
+            if *change != Value::Null && unused.contains_key(name.as_str()) {
+                let mut value = Value::Null;
+                value.merge(change);
+                members.push((name.clone(), value));
+            }
+        }
+        *self = Value::Object(members);
     }
 
     pub fn size(&self) -> Size {

@@ -4,7 +4,7 @@ use crate::{Error, Number, Value};
 use std::io;
 
 /// The white space of a text, as in the options of `JSON.GET`.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Layout<'a> {
     /// Before an element or a member, once for each level.
     pub indent: &'a [u8],

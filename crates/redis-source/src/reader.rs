@@ -7,11 +7,11 @@ use crate::probe::Abilities;
 use crate::spool::Spool;
 use anyhow::bail;
 use bytes::Bytes;
-use flotilla_api::http::EXPIRES_AT_MS_MAX;
+use flotilla_api::http::{EXPIRES_AT_MS_MAX, parse_document};
 use flotilla_api::redis::Value;
 use flotilla_commands::transfer::{Cursor, Item};
 use flotilla_console::clock;
-use flotilla_types::{Key, ValueType};
+use flotilla_types::{Feature, Key, ValueType};
 
 const FIRST_PAGE_ITEMS: usize = 128;
 const PAGE_ITEMS_MAX: usize = 2_000;
@@ -23,6 +23,7 @@ pub struct Reader<'a> {
     pub(super) abilities: Abilities,
     pub(super) mode: Mode,
     pub(super) needs_asking: bool,
+    pub(super) reads_documents: bool,
 }
 
 /// The result of reading a key.
@@ -35,6 +36,8 @@ pub struct Entry {
 
 pub enum Content {
     String(Bytes),
+    /// Checked JSON text.
+    Document(Bytes),
     /// A collection that fits into its first page.
     Items(ValueType, Vec<Item>),
     Spooled(Box<Spool>),
@@ -78,14 +81,20 @@ impl Reader<'_> {
         if let Err(error) = Key::new(key.clone()) {
             return Ok(Err(Miss::Unreadable(error.to_string())));
         }
-        Ok(ValueType::from_name(&name).ok_or_else(|| {
-            Miss::Unreadable(format!("its type {} is not supported", name.escape_ascii()))
-        }))
+        let subject = || format!("its type {}", name.escape_ascii());
+        Ok(match ValueType::from_redis_name(&name) {
+            None => Err(Miss::Unreadable(subject() + " is not supported")),
+            Some(ValueType::Json) if !self.reads_documents => {
+                Err(Miss::Unreadable(Feature::Documents.refusal(&subject())))
+            }
+            Some(value_type) => Ok(value_type),
+        })
     }
 
     pub fn ask_first_page(&mut self, key: &Bytes, value_type: ValueType) {
         match Cursor::start(value_type) {
             Some(cursor) => self.queue(&cursor.command(key, FIRST_PAGE_ITEMS)),
+            None if value_type == ValueType::Json => self.queue(&[b"JSON.GET", &key[..]]),
             None => self.queue(&[b"GET", &key[..]]),
         }
         self.ask_deadline(key);
@@ -94,6 +103,10 @@ impl Reader<'_> {
     pub async fn first_page(&mut self, value_type: ValueType, asked_ms: u64) -> Read<Entry> {
         let content = match (Cursor::start(value_type), self.redis.reply().await?) {
             (_, Value::Error(error)) => Err(Miss::of(error)),
+            (None, Value::Bulk(text)) if value_type == ValueType::Json => {
+                let checked = parse_document(&text, usize::MAX);
+                checked.map(Content::Document).map_err(|problem| Miss::Unreadable(problem.detail))
+            }
             (None, Value::Bulk(value)) => Ok(Content::String(value)),
             (None, Value::Null) => Err(Miss::Absent),
             (None, _) => bail!("unexpected reply to GET"),
@@ -124,9 +137,9 @@ impl Reader<'_> {
         self.ask_type(key);
         let content = match self.value_type(key).await? {
             Err(miss) => return Ok(Err(miss)),
-            Ok(ValueType::String) => {
-                self.ask_first_page(key, ValueType::String);
-                return self.first_page(ValueType::String, clock::now().0).await;
+            Ok(whole @ (ValueType::String | ValueType::Json)) => {
+                self.ask_first_page(key, whole);
+                return self.first_page(whole, clock::now().0).await;
             }
             // A write shifts the ranks, so pages could miss items that it has not touched.
             Ok(ranked @ (ValueType::List | ValueType::SortedSet)) if self.mode == Mode::Once => {
@@ -236,7 +249,7 @@ impl Reader<'_> {
 
 impl Miss {
     fn of(error: String) -> Miss {
-        let changes = ["WRONGTYPE", "NOGROUP", "ERR no such key"];
+        let changes = ["WRONGTYPE", "NOGROUP", "ERR no such key", "Existing key has wrong"];
         if changes.iter().any(|start| error.starts_with(start)) {
             return Miss::Incomplete;
         }

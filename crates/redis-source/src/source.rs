@@ -33,6 +33,7 @@ pub struct Source {
     /// Each is in `servers`. Together they own all slots.
     primaries: BTreeMap<ServerId, Holdings>,
     next_ping: Instant,
+    reads_documents: bool,
 }
 
 enum Layout {
@@ -80,6 +81,7 @@ impl Source {
             retry_for,
             servers: BTreeMap::new(),
             primaries: BTreeMap::new(),
+            reads_documents: false,
             next_ping: Instant::now(),
         };
         source.refresh().await?;
@@ -237,8 +239,14 @@ impl Source {
         self.server(&at.server).connection().await?.select(database).await
     }
 
+    /// Without this, JSON documents count as unreadable.
+    pub fn include_documents(&mut self) {
+        self.reads_documents = true;
+    }
+
     pub fn reader(&mut self, at: &Location) -> Reader<'_> {
         let mode = self.mode;
+        let reads_documents = self.reads_documents;
         let server = self.server(&at.server);
         let abilities = server.abilities;
         Reader {
@@ -246,6 +254,7 @@ impl Source {
             abilities,
             mode,
             needs_asking: at.needs_asking,
+            reads_documents,
         }
     }
 

@@ -81,6 +81,9 @@ impl Session<'_> {
         if !command.has(Flags::NO_AUTH) {
             self.user.check_login(command.name)?;
         }
+        if command.has(Flags::VERBOSE) {
+            self.limits.format_level = self.service.node.format_level();
+        }
         let database = self.multi.database().unwrap_or(self.database);
         let mut parsed = match self.refusal_of_cluster(words) {
             Some(error) => Parsed::Reply(error),
@@ -133,6 +136,7 @@ impl Session<'_> {
         let feature = match parsed {
             _ if command.has(Flags::FUNCTIONS) => Feature::Functions,
             Parsed::NeedsExecutor if command.has(Flags::COMPARES) => Feature::Functions,
+            Parsed::NeedsExecutor if command.has(Flags::DOCUMENTS) => Feature::Documents,
             _ if command.has(Flags::FIELD_DEADLINES) => Feature::FieldDeadlines,
             Parsed::NeedsExecutor | Parsed::ScriptCache(_) | Parsed::PubSub(_) => Feature::Calls,
             Parsed::Connection(ConnectionCommand::Select(database)) if !database.is_default() => {

@@ -1,7 +1,9 @@
 //! Reads a collection over HTTP, page by page.
 
 use anyhow::Context;
-use flotilla_api::http::{Item, encode_key, encode_segment, parse_collection_type};
+use flotilla_api::http::{
+    Item, encode_key, encode_segment, parse_collection_type, write_document_item, write_item,
+};
 use flotilla_api::{EXPIRES_HEADER, TYPE_HEADER};
 use flotilla_client::{Client, Method, Request, Response, Retry};
 use flotilla_types::{Key, Timestamp, ValueType, Version};
@@ -30,6 +32,16 @@ pub struct KeyReader<'a> {
 /// `None` unless the response has a collection.
 pub fn type_of(response: &Response) -> Option<ValueType> {
     parse_collection_type(response.header(TYPE_HEADER)?).ok()
+}
+
+/// Appends the line of a string or a document, whose value is the body of the response.
+pub fn write_whole(out: &mut Vec<u8>, item: Item<'_>, response: &Response) {
+    let item = Item { value: Some(&response.body), ..item };
+    if response.header(TYPE_HEADER) == Some(ValueType::Json.name()) {
+        write_document_item(out, &item);
+    } else {
+        write_item(out, &item);
+    }
 }
 
 impl Page<'_> {

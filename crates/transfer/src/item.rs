@@ -3,6 +3,7 @@
 use anyhow::{Context, anyhow};
 use flotilla_api::http::{Text, bytes_from_field};
 use flotilla_client::is_temporary;
+use flotilla_types::ValueType;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
@@ -74,7 +75,8 @@ impl Item {
         let value = bytes_from_field("value", parsed.value, parsed.value_b64)
             .map_err(anyhow::Error::msg)?;
         let expires_at_ms = parsed.expires_at_ms;
-        let collection = parsed.r#type.map(|type_name| Summary {
+        let collection = parsed.r#type.filter(|name| name != ValueType::Json.name());
+        let collection = collection.map(|type_name| Summary {
             type_name,
             length: parsed.length,
             has_items: parsed.items.is_some(),

@@ -66,12 +66,13 @@ impl EventClasses {
     }
 
     /// The events that calls must record under this setting. Generic events and those of strings
-    /// go together: where a record is missing, both are guessed from the changes of the key.
+    /// go together: where a record is missing, both are guessed from the changes of the key. So is
+    /// `json.set`, which the generic events must then tell apart from a rename.
     pub fn recorded(setting: Option<EventClasses>) -> EventClasses {
         let guessed = Self::GENERIC | Self::STRING;
         match setting.filter(|classes| classes.intersects(Self::KEYSPACE | Self::KEYEVENT)) {
             None => Self::NONE,
-            Some(classes) if classes.intersects(guessed) => classes | guessed,
+            Some(classes) if classes.intersects(guessed | Self::MODULE) => classes | guessed,
             Some(classes) => classes,
         }
     }

@@ -151,6 +151,10 @@ impl Mutation {
         if let Change::Edit(edit) = &self.change { Some(edit) } else { None }
     }
 
+    pub fn stores_document(&self) -> bool {
+        matches!(self.as_edit(), Some(Edit::Store { tag, .. }) if tag.is_document())
+    }
+
     /// Whether it changes only the deadline.
     pub fn keeps_value(&self) -> bool {
         match self.as_edit() {

@@ -9,14 +9,14 @@ use std::path::Path;
 const DEPENDENCIES: &[(&str, &str)] = &[
     ("types", ""),
     ("allocator", "types"),
-    ("api", "types"),
+    ("json", ""),
+    ("api", "types json"),
     ("consensus", "types"),
     ("storage", "types"),
     ("client", "types api"),
-    ("json", ""),
     ("lua", "api"),
     ("protocol", "types consensus"),
-    ("commands", "types api lua"),
+    ("commands", "types json api lua"),
     ("control", "types protocol"),
     ("gateway", "types protocol"),
     ("local-cluster", "types api client protocol"),
@@ -66,8 +66,8 @@ const DEPENDENCIES: &[(&str, &str)] = &[
     ),
     (
         "fuzzing",
-        "types api storage lua protocol commands control state-machine input node redis network \
-         feed http transfer",
+        "types json api storage lua protocol commands control state-machine input node redis \
+         network feed http transfer",
     ),
     ("harness", "types api client protocol commands local-cluster sim load transfer"),
 ];

@@ -4,6 +4,7 @@
 //! refuses the whole batch.
 
 use super::collection::{CollectionPut, WriteSummary, parse_collection_type};
+use super::document::{TYPE_FIELD, put_document};
 use super::json::{
     Text, bytes_from_field, write_bytes_field, write_compact_field, write_number_field,
 };
@@ -115,6 +116,8 @@ pub struct PutOp<'a> {
 #[derive(Clone, Copy, Debug)]
 pub enum Content<'a> {
     String(&'a [u8]),
+    /// JSON text.
+    Document(&'a [u8]),
     Items {
         value_type: ValueType,
         json: &'a [u8],
@@ -134,6 +137,10 @@ impl PutOp<'_> {
             Content::String(value) => {
                 out.push(b',');
                 write_compact_field(out, "value", value);
+            }
+            Content::Document(text) => {
+                out.extend([b",", TYPE_FIELD, b","].concat());
+                write_compact_field(out, "value", text);
             }
             Content::Items { value_type, json, is_append } => {
                 let name = value_type.name();
@@ -190,6 +197,9 @@ fn write_result(pieces: &mut Pieces, result: &BatchResult, write_summary: WriteS
         BatchResult::Value { version, tag, value, expires_at } => {
             json.extend_from_slice(b"{\"status\":200,");
             if tag.is_string() {
+                pieces.write_value(value);
+            } else if tag.is_document() {
+                json.extend([TYPE_FIELD, b","].concat());
                 pieces.write_value(value);
             } else {
                 write_summary(json, *tag, Some(value));
@@ -335,6 +345,7 @@ impl Op<'_> {
             }
             (Some(Object(put)), None, None) => {
                 let ttl = put.expiry()?;
+                let is_document = put.is_of_document();
                 let value = required("value", put.value, put.value_b64)?;
                 if value.len() > value_bytes_max {
                     let detail = format!(
@@ -344,7 +355,11 @@ impl Op<'_> {
                     return Err(Problem::new(ErrorCode::TooLarge, detail));
                 }
                 let key = key_of(space, required("key", put.key, put.key_b64)?)?;
-                let change = Change::Put { value: value.into(), ttl };
+                let change = if is_document {
+                    put_document(&value, ttl, value_bytes_max)?
+                } else {
+                    Change::Put { value: value.into(), ttl }
+                };
                 BatchOp::Write(Mutation {
                     condition: condition(put.if_version),
                     ..Mutation::new(key, change)
@@ -366,8 +381,14 @@ impl Op<'_> {
 }
 
 impl Put<'_> {
+    fn is_of_document(&self) -> bool {
+        self.r#type.as_ref().is_some_and(|Text(name)| name == ValueType::Json.name())
+    }
+
     fn is_of_collection(&self) -> bool {
-        self.r#type.is_some() || self.items.is_some() || self.append.is_some()
+        (self.r#type.is_some() && !self.is_of_document())
+            || self.items.is_some()
+            || self.append.is_some()
     }
 
     fn into_collection(self, space: Space) -> Result<CollectionPut, Problem> {

@@ -47,10 +47,8 @@ pub struct ItemCursor {
 /// # Errors
 /// If no collection has this name in the reply of `TYPE`.
 pub fn parse_collection_type(name: &str) -> Result<ValueType, &'static str> {
-    match ValueType::from_name(name.as_bytes()) {
-        None | Some(ValueType::String) => Err("type must be hash, list, set, zset or stream"),
-        Some(value_type) => Ok(value_type),
-    }
+    let value_type = ValueType::from_name(name.as_bytes()).filter(|own| own.is_collection());
+    value_type.ok_or("type must be hash, list, set, zset or stream")
 }
 
 impl ItemParameters {

@@ -5,6 +5,7 @@
 
 mod batch;
 mod collection;
+mod document;
 mod etag;
 mod json;
 mod json_input;
@@ -23,6 +24,7 @@ pub use batch::{
 pub use collection::{
     CollectionPut, ItemCursor, ItemParameters, WriteSummary, parse_collection_type,
 };
+pub use document::{parse_document, put_document};
 pub use etag::{parse_if_match, parse_if_none_match, write_etag};
 pub use json::{Text, bytes_from_field, write_bytes_field, write_compact_field, write_json_string};
 pub use json_input::{JsonBody, JsonError, Object, parse_json};
@@ -36,8 +38,8 @@ pub use query::{
 pub use response::{increment_response, put_response};
 pub use scan::{
     DELETE_RANGE_PARAMETERS, Item, LIMIT_DEFAULT, LIMIT_MAX, NDJSON_CONTENT_TYPE, SCAN_PARAMETERS,
-    ScanParameters, SharedItem, accepts_ndjson, error_line, parse_range, scan_response, write_item,
-    write_item_with,
+    ScanParameters, SharedItem, accepts_ndjson, error_line, parse_range, scan_response,
+    write_document_item, write_item, write_item_with,
 };
 pub use transaction::{parse_transaction, transaction_response};
 

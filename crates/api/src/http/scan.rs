@@ -5,6 +5,7 @@
 //! repeats these parameters or omits all of them.
 
 use super::collection::WriteSummary;
+use super::document::TYPE_FIELD;
 use super::json::{write_bytes_field, write_json_string, write_number_field};
 use super::pieces::Pieces;
 use super::query::Query;
@@ -162,6 +163,17 @@ pub fn write_item(out: &mut Vec<u8>, item: &Item<'_>) {
     write_item_end(out, item.version, item.expires_at);
 }
 
+/// Like [`write_item`], if the value is the text of a document.
+pub fn write_document_item(out: &mut Vec<u8>, item: &Item<'_>) {
+    write_item_with(out, item, |out| {
+        out.extend_from_slice(TYPE_FIELD);
+        if let Some(text) = item.value {
+            out.push(b',');
+            write_bytes_field(out, "value", text);
+        }
+    });
+}
+
 /// Like [`write_item`], with other fields in place of the value.
 pub fn write_item_with(out: &mut Vec<u8>, item: &Item<'_>, fields: impl FnOnce(&mut Vec<u8>)) {
     write_item_start(out, item.key);
@@ -184,7 +196,10 @@ impl SharedItem<'_> {
     /// For a string, appends the same text as [`write_item`].
     pub fn write(&self, pieces: &mut Pieces, write_summary: WriteSummary) {
         write_item_start(pieces.text(), self.key);
-        if !self.tag.is_string() {
+        if self.tag.is_document() {
+            pieces.text().extend([b",", TYPE_FIELD].concat());
+        }
+        if self.tag.is_collection() {
             pieces.text().push(b',');
             write_summary(pieces.text(), self.tag, self.value);
         } else if let Some(value) = self.value {

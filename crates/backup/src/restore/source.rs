@@ -85,7 +85,8 @@ impl Source {
         }
         self.reader.push(&piece);
         while let Some((block, _)) = self.reader.next_block()? {
-            self.newest_feature = self.newest_feature.or_else(|| block.newest_feature());
+            let features = self.newest_feature.into_iter().chain(block.newest_feature());
+            self.newest_feature = features.max_by_key(|feature| feature.level());
             take(block)?;
         }
         Ok(Some(piece.into()))

@@ -36,8 +36,7 @@ impl Context<'_> {
         words: &[Bytes],
     ) -> Result<Value, Stop> {
         self.charge(COMMAND_UNITS + words.len())?;
-        let limits = Limits { value_bytes_max: self.limits().value_bytes_max, now: self.now() };
-        let arguments = command.arguments(words, limits, self.space);
+        let arguments = command.arguments(words, self.argument_limits(), self.space);
         let outer = std::mem::replace(&mut self.command, command);
         self.depth += 1;
         self.overlay.keep_command();
@@ -55,6 +54,14 @@ impl Context<'_> {
         }
         self.overlay.keep_command();
         result
+    }
+
+    pub(crate) fn argument_limits(&self) -> Limits {
+        Limits {
+            value_bytes_max: self.limits().value_bytes_max,
+            now: self.now(),
+            format_level: self.environment.format_level,
+        }
     }
 
     fn run_invocation(&mut self, invocation: &Invocation) -> Result<Value, Stop> {

@@ -44,6 +44,11 @@ impl Context<'_> {
         if total <= self.memory.bytes_max { Ok(()) } else { Err(self.stop_at_size(total)) }
     }
 
+    /// The bytes that still fit.
+    pub(crate) fn room(&self) -> usize {
+        self.memory.bytes_max.saturating_sub(self.used_bytes())
+    }
+
     /// Call this after a write.
     #[inline]
     pub(super) fn check_commit(&self) -> Result<(), Stop> {

@@ -51,7 +51,7 @@ fn scan(Arguments { words, .. }: &Arguments) -> ParseResult {
             _ => return Err(syntax_error()),
         }
     }
-    let value_type = type_name.and_then(|name| ValueType::from_name(name));
+    let value_type = type_name.and_then(|name| ValueType::from_redis_name(name));
     if type_name.is_some() && value_type.is_none() {
         return Ok(Parsed::Reply(Value::Array(vec![Value::bulk(0), Value::Array(Vec::new())])));
     }

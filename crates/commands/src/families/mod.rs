@@ -9,6 +9,7 @@ mod geo;
 mod hash;
 mod hash_deadlines;
 mod hyperloglog;
+mod json;
 mod key;
 mod keyspace;
 mod lcs;
@@ -60,4 +61,5 @@ pub(crate) static FAMILIES: &[&[Command]] = &[
     operator::COMMANDS,
     cluster::COMMANDS,
     crate::table::describe::COMMANDS,
+    json::COMMANDS,
 ];

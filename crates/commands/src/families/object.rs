@@ -55,7 +55,7 @@ fn encoding(key: &Key, row: &Row) -> Result<Value, Stop> {
     Ok(Value::bulk(match row.tag.value_type {
         ValueType::String if is_integer(&row.value) => "int",
         ValueType::String if row.value.len() <= EMBEDDED_BYTES_MAX => "embstr",
-        ValueType::String => "raw",
+        ValueType::String | ValueType::Json => "raw",
         ValueType::Stream => "stream",
         ValueType::Hash | ValueType::Set if row.tag.has_pages => "hashtable",
         ValueType::List if row.tag.has_pages => "quicklist",

@@ -1,7 +1,7 @@
 //! Describes commands: `COMMAND`, the help of containers, and the table in
 //! docs/reference/redis-commands.md.
 
-use super::{Command, NONE, commands};
+use super::{Command, Module, NONE, commands};
 use crate::arguments::{Arguments, NAMES_MAX, ParseResult, is, shown, syntax_error};
 use crate::{Flags, Parsed};
 use flotilla_api::redis::{Pattern, Value};
@@ -98,10 +98,18 @@ impl Command {
 
 /// The commands that the arguments name, or else all.
 fn selected(arguments: &Arguments) -> Vec<Option<&'static Command>> {
+    let is_listed = |command: &&Command| command.is_listed_at(arguments.limits.format_level);
     match arguments.words {
-        [] => Command::all().filter(|command| !command.is_subcommand()).map(Some).collect(),
-        names => names.iter().take(NAMES_MAX).map(|name| Command::named(name)).collect(),
+        [] => listed(arguments).filter(|command| !command.is_subcommand()).map(Some).collect(),
+        names => {
+            let names = names.iter().take(NAMES_MAX);
+            names.map(|name| Command::named(name).filter(is_listed)).collect()
+        }
     }
+}
+
+fn listed(arguments: &Arguments) -> impl Iterator<Item = &'static Command> {
+    Command::all().filter(|command| command.is_listed_at(arguments.limits.format_level))
 }
 
 fn count(arguments: &Arguments) -> ParseResult {
@@ -139,11 +147,14 @@ fn keys(Arguments { words, .. }: &Arguments) -> ParseResult {
 }
 
 fn list(arguments: &Arguments) -> ParseResult {
-    let mut commands: Vec<_> = Command::all().collect();
+    let mut commands: Vec<_> = listed(arguments).collect();
     match arguments.words {
         [] => {}
         [option, ..] if !is(option, "filterby") => return Err(syntax_error()),
-        [_, filter, _] if is(filter, "module") => commands.clear(),
+        [_, filter, name] if is(filter, "module") => {
+            let module = Module::all_at(u32::MAX).find(|module| is(name, module.name));
+            commands.retain(|command| module.is_some_and(|module| module.group == command.group));
+        }
         [_, filter, category] if is(filter, "aclcat") => {
             let category = shown(category).to_lowercase();
             commands.retain(|command| command.has_category(&category));

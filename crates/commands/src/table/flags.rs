@@ -80,6 +80,8 @@ bitflags::bitflags! {
         const DELETES = 1 << 36;
         /// It needs `Feature::FieldDeadlines`, because earlier executors lack it.
         const FIELD_DEADLINES = 1 << 40;
+        /// It needs `Feature::Documents`.
+        const DOCUMENTS = 1 << 37;
     }
 }
 

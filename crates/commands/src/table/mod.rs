@@ -8,11 +8,13 @@ pub(crate) mod describe;
 mod flags;
 mod index;
 mod keys;
+pub(crate) mod modules;
 #[cfg(test)]
 mod tests;
 
 pub use flags::Flags;
 pub(crate) use keys::*;
+pub use modules::Module;
 
 use crate::arguments::{Arguments, ParseResult, shown, wrong_arity};
 use crate::blocking::Wait;

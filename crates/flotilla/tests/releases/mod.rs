@@ -8,6 +8,7 @@ mod collections;
 mod compression;
 mod content;
 mod continuous_backup;
+mod documents;
 mod earlier_binaries;
 mod names;
 mod redis_7_4;

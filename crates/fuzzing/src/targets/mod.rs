@@ -4,6 +4,7 @@ mod api;
 mod backup;
 mod call;
 mod collection;
+mod json;
 mod lines;
 mod lua;
 mod node;
@@ -25,6 +26,9 @@ pub const TARGETS: &[Target] = &[
     Target { name: "redis", run: redis::commands, seeds: redis::commands_seeds },
     Target { name: "redis_reply", run: redis::reply, seeds: redis::reply_seeds },
     Target { name: "client_query", run: redis::client_query, seeds: redis::client_query_seeds },
+    Target { name: "json_document", run: json::document, seeds: json::document_seeds },
+    Target { name: "json_path", run: json::path, seeds: json::path_seeds },
+    Target { name: "json_command", run: json::command, seeds: json::command_seeds },
     Target { name: "lua_script", run: lua::script, seeds: lua::script_seeds },
     Target { name: "lua_cjson", run: lua::cjson, seeds: lua::cjson_seeds },
     Target { name: "lua_cmsgpack", run: lua::cmsgpack, seeds: lua::cmsgpack_seeds },

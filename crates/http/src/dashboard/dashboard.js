@@ -785,7 +785,9 @@ async function getKey(fields) {
   const path = keyPath(key);
   lastKey = { path, version: null };
   const response = await request(`${path}&limit=${COLLECTION_ITEMS_SHOWN}`);
-  if (response.headers.has("flotilla-type")) return showCollection(fields, key, response);
+  const type = response.headers.get("flotilla-type");
+  if (isCollection(type)) return showCollection(fields, key, response);
+  lastKey.isDocument = type === "json";
   allowEditing();
   const value = new Uint8Array(await response.arrayBuffer());
   lastKey.version = versionOf(response);
@@ -794,8 +796,10 @@ async function getKey(fields) {
   // Otherwise, Put would write an empty value.
   byId("put").disabled = !isShown;
   const note = isShown ? (textOf(value) === null ? ", not UTF-8" : "") : ", too long to show";
-  showKeyResult(`${formatValue(key)}: version ${versionOf(response)}, ${formatBytes(value.length)}${note}`, "good");
+  showKeyResult(`${formatValue(key)}: version ${versionOf(response)}, ${lastKey.isDocument ? "document of " : ""}${formatBytes(value.length)}${note}`, "good");
 }
+
+const isCollection = (type) => Boolean(type) && type !== "json";
 
 const formatCollection = ({ type, length }) => `${type === "zset" ? "sorted set" : type} of ${count(length, "item")}`;
 
@@ -824,10 +828,11 @@ async function putKey(fields) {
   const body = fields.value.bytes;
   let wasShown = lastKey.path === path;
   let version = wasShown ? lastKey.version : null;
+  const isDocument = wasShown && lastKey.isDocument;
   for (;;) {
     try {
-      const response = await request(path, { method: "PUT", body, headers: unchanged(version) });
-      lastKey = { path, version: versionOf(response) };
+      const response = await request(isDocument ? `${path}&type=json` : path, { method: "PUT", body, headers: unchanged(version) });
+      lastKey = { path, version: versionOf(response), isDocument };
       showKeyResult(`${formatValue(key)}: ${response.status === 201 ? "created" : "replaced"}, version ${lastKey.version}`, "good");
       return;
     } catch (failure) {
@@ -925,7 +930,7 @@ function itemRow(at, key, item) {
     make("td", null, formatValue(value, textOf(value) === null ? 24 : 80), " ", make("span", { class: "size muted" }, formatBytes(value.length)), note(value));
   return make("tr", null,
     make("td", null, make("button", { type: "button", class: "link", "data-name": at }, formatValue(key)), note(key)),
-    item.type ? make("td", { class: "muted" }, formatCollection(item)) : valueCell(bytesOf(item, "value")),
+    isCollection(item.type) ? make("td", { class: "muted" }, formatCollection(item)) : valueCell(bytesOf(item, "value")),
     make("td", { class: "number" }, ttl),
     make("td", { class: "number" }, String(item.version)));
 }
@@ -986,7 +991,7 @@ async function watch(prefix, signal) {
 
 function showChange({ event, data }) {
   const [item, rows] = [JSON.parse(data), byId("change-rows")];
-  const content = () => (item.type ? formatCollection(item) : formatValue(bytesOf(item, "value"), 80));
+  const content = () => (isCollection(item.type) ? formatCollection(item) : formatValue(bytesOf(item, "value"), 80));
   const value = event === "put" ? content() : "";
   const cells = [new Date().toLocaleTimeString(), event, formatValue(bytesOf(item, "key")), value];
   rows.prepend(make("tr", null, ...cells.map((cell) => make("td", null, cell))));

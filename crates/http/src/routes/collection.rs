@@ -16,7 +16,9 @@ use flotilla_executor::{purge, read_with};
 use flotilla_gateway::requests;
 use flotilla_gateway::requests::{Found, Row};
 use flotilla_protocol::request::{Failure, FailureReason};
-use flotilla_types::{Condition, FieldTimes, Key, KeyHead, Permit, Stored, Tag, Timestamp};
+use flotilla_types::{
+    Condition, FieldTimes, Key, KeyHead, Permit, Stored, Tag, Timestamp, ValueType,
+};
 use hyper::StatusCode;
 use tokio::time::{Instant, timeout_at};
 
@@ -46,7 +48,7 @@ pub(super) fn write_summary(out: &mut Vec<u8>, tag: Tag, head: Option<&Bytes>) {
 
 /// The head in the reply to a get, if the key is a collection.
 pub(super) fn head_of(found: &Found) -> Option<Stored> {
-    found.row.as_ref().filter(|row| !row.tag.is_string()).cloned().map(Row::into_stored)
+    found.row.as_ref().filter(|row| row.tag.is_collection()).cloned().map(Row::into_stored)
 }
 
 /// The response to a get of a key of any type.
@@ -76,7 +78,12 @@ pub(super) async fn response(
     }
     for _ in 0..ATTEMPTS_MAX {
         let head = head_of(&found);
-        let response = read::response(found, condition);
+        let is_document = found.row.as_ref().is_some_and(|row| row.tag.is_document());
+        let mut response = read::response(found, condition);
+        if is_document && response.status == StatusCode::OK {
+            response.content_type = Some("application/json");
+            response.value_type = Some(ValueType::Json);
+        }
         if let Some(cursor) = &parameters.cursor
             && matches!(response.status, StatusCode::OK | StatusCode::NOT_FOUND)
             && response.etag != Some(cursor.version)

@@ -21,7 +21,7 @@ pub(super) async fn get(request: &HttpRequest<'_>, key: &str) -> Result<Response
     let found = found.map_err(problem_of)?;
     let is_paged =
         ["cursor", "limit", "rows"].iter().any(|name| request.query.value(name).is_some());
-    if is_paged || collection::head_of(&found).is_some() {
+    if is_paged || found.row.as_ref().is_some_and(|row| !row.tag.is_string()) {
         return Box::pin(collection::response(request, request.key(key)?, found, &condition)).await;
     }
     Ok(response(found, &condition))

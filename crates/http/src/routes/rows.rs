@@ -15,7 +15,7 @@ use flotilla_types::{Key, KeyRange, Pages, Permit, Stored};
 use std::rc::Rc;
 use std::time::Instant;
 
-/// `head` is `None` for a string.
+/// `head` is `None` for a string or a document.
 pub(super) fn response(
     request: &HttpRequest<'_>,
     key: Key,

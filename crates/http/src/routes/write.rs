@@ -4,10 +4,10 @@ use super::{condition_problem, refusal_problem};
 use crate::request::HttpRequest;
 use crate::request_body::RequestBody;
 use crate::response::Response;
-use flotilla_api::http::{increment_response, put_response};
+use flotilla_api::http::{increment_response, put_document, put_response};
 use flotilla_api::{ErrorCode, Problem};
 use flotilla_gateway::requests;
-use flotilla_types::{Change, Key, Mutation, MutationResult, Ttl};
+use flotilla_types::{Change, Feature, Key, Mutation, MutationResult, Ttl};
 use hyper::StatusCode;
 
 pub(super) async fn put(
@@ -19,6 +19,7 @@ pub(super) async fn put(
     let condition = request.condition()?;
     let request_id = request.request_id()?;
     let ttl = request.query.ttl()?.map(Ttl::For);
+    let is_document = is_document(request)?;
     if request.has_partial_body() {
         return Err(Problem::new(
             ErrorCode::BadBody,
@@ -30,9 +31,24 @@ pub(super) async fn put(
     {
         return Ok(Response::failure(refusal));
     }
-    let value = request.read_body(body, request.server.options.value_bytes_max).await?;
-    let mutation = Mutation { key, change: Change::Put { value, ttl }, condition, request_id };
-    Ok(write(request, mutation)?.await)
+    let bytes_max = request.server.options.value_bytes_max;
+    let change = match request.read_body(body, bytes_max).await? {
+        text if is_document => put_document(&text, ttl, bytes_max)?,
+        value => Change::Put { value, ttl },
+    };
+    Ok(write(request, Mutation { key, change, condition, request_id })?.await)
+}
+
+/// The `Content-Type` does not count, because programs send it with JSON in strings.
+fn is_document(request: &HttpRequest<'_>) -> Result<bool, Problem> {
+    match request.query.value("type") {
+        None | Some(b"string") => Ok(false),
+        Some(b"json") => request.require_feature(Feature::Documents, "a document").map(|()| true),
+        Some(_) => Err(Problem::new(
+            ErrorCode::BadParameter,
+            "invalid type: expected json or string; a batch writes collections",
+        )),
+    }
 }
 
 pub(super) async fn delete(request: &HttpRequest<'_>, key: &str) -> Result<Response, Problem> {

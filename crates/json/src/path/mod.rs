@@ -4,11 +4,12 @@
 //! such as `.`, `.a.b` or `a[0]`. Both select in the same way, but commands answer a legacy path
 //! with one value instead of a list.
 
+mod expression;
 mod parse;
 mod select;
 
 use crate::{Error, STEPS_MAX, Value};
-use regex_lite::Regex;
+use expression::Expression;
 use select::Walk;
 
 /// The position of a value in each array or object around it, from the root inward.
@@ -75,12 +76,12 @@ enum Comparison {
 
 #[derive(Clone, Debug)]
 enum Pattern {
-    Fixed(Regex),
+    Fixed(Expression),
     /// The document contains the regular expression.
     Selected(Operand),
 }
 
-/// The steps that selections may still take. Their results need at most 8 bytes for each step.
+/// The steps that selections may still take.
 #[derive(Debug)]
 pub struct Work {
     steps_left: usize,
@@ -93,6 +94,9 @@ impl Default for Work {
 }
 
 impl Work {
+    /// The most memory of the results, for each step.
+    pub const STEP_BYTES: usize = 8;
+
     pub fn of(steps: usize) -> Work {
         Work { steps_left: steps }
     }
@@ -116,6 +120,11 @@ impl Path {
 
     pub fn is_legacy(&self) -> bool {
         self.is_legacy
+    }
+
+    /// [`Path::is_legacy`], without parsing.
+    pub fn is_legacy_text(text: &[u8]) -> bool {
+        !matches!(text, [b'$'] | [b'$', b'.' | b'[', ..])
     }
 
     pub fn is_root(&self) -> bool {

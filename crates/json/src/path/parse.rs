@@ -1,7 +1,6 @@
 //! Parses the text of a path.
 
-use super::select::compile;
-use super::{Comparison, Filter, Operand, Path, Pattern, Segment, Selector};
+use super::{Comparison, Expression, Filter, Operand, Path, Pattern, Segment, Selector};
 use crate::read::Reader;
 use crate::{Error, PATH_BYTES_MAX, PATH_NESTING_MAX, PATTERNS_MAX, Value};
 
@@ -26,7 +25,7 @@ pub(super) fn path(text: &[u8]) -> Result<Path, Error> {
     }
     let text = str::from_utf8(text)
         .map_err(|error| Error::PathSyntax { expected: "UTF-8", offset: error.valid_up_to() })?;
-    let is_legacy = !matches!(text.as_bytes(), [b'$'] | [b'$', b'.' | b'[', ..]);
+    let is_legacy = Path::is_legacy_text(text.as_bytes());
     let mut parser = Parser { text, offset: 0, nesting: 0, patterns: 0 };
     let mut segments = Vec::new();
     if !is_legacy || text == "." {
@@ -184,10 +183,10 @@ impl<'a> Parser<'a> {
         if self.patterns > PATTERNS_MAX {
             return Err(Error::PathTooLarge { limit: PATTERNS_MAX, unit: "regular expressions" });
         }
-        let invalid = self.expected("a valid regular expression of at most about 500 states");
+        let invalid = self.expected("a valid and short regular expression");
         match self.operand()? {
             Operand::Literal(Value::String(text)) => {
-                compile(&text).map(Pattern::Fixed).ok_or(invalid)
+                Expression::compile(&text).map(Pattern::Fixed).ok_or(invalid)
             }
             other => Ok(Pattern::Selected(other)),
         }

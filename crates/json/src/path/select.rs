@@ -1,13 +1,12 @@
 //! Follows a path through a document, and pays for each step.
 
-use super::{Comparison, Filter, Location, Operand, Pattern, Segment, Selector, Work};
+use super::{Comparison, Expression, Filter, Location, Operand, Pattern, Segment, Selector, Work};
 use crate::{Error, Value};
-use regex_lite::{Regex, RegexBuilder};
 use std::cmp::Ordering;
+use std::ops::Range;
 
-/// The memory of a compiled regular expression. It bounds the time for each byte of a text.
-const PATTERN_BYTES_MAX: usize = 16 << 10;
 const STEPS_PER_COMPILATION: usize = 1_000;
+const STEPS_PER_PATTERN_BYTE: usize = 10;
 /// One step compares this many bytes.
 const BYTES_PER_STEP: usize = 64;
 
@@ -18,13 +17,6 @@ pub(super) struct Walk<'a, 'w> {
     root: &'a Value,
     work: &'w mut Work,
     location: Location,
-}
-
-pub(super) fn compile(pattern: &str) -> Option<Regex> {
-    if pattern.len() > PATTERN_BYTES_MAX {
-        return None;
-    }
-    RegexBuilder::new(pattern).size_limit(PATTERN_BYTES_MAX).build().ok()
 }
 
 impl<'a, 'w> Walk<'a, 'w> {
@@ -71,7 +63,7 @@ impl<'a, 'w> Walk<'a, 'w> {
         &mut self,
         selector: &Selector,
         value: &Value,
-    ) -> Result<(std::ops::Range<usize>, usize), Error> {
+    ) -> Result<(Range<usize>, usize), Error> {
         self.work.spend(1)?;
         let positions = match (selector, value) {
             (Selector::Name(name), Value::Object(members)) => {
@@ -184,17 +176,21 @@ impl<'a, 'w> Walk<'a, 'w> {
     }
 
     fn matches(&mut self, text: &str, pattern: &Pattern, at: &'a Value) -> Result<bool, Error> {
-        self.work.spend(text.len())?;
-        match pattern {
-            Pattern::Fixed(regex) => Ok(regex.is_match(text)),
+        let selected;
+        let expression = match pattern {
+            Pattern::Fixed(expression) => Some(expression),
             Pattern::Selected(operand) => {
                 let Some(Value::String(pattern)) = self.single(operand, at)? else {
                     return Ok(false);
                 };
-                self.work.spend(STEPS_PER_COMPILATION + pattern.len())?;
-                Ok(compile(pattern).is_some_and(|regex| regex.is_match(text)))
+                self.work.spend(STEPS_PER_COMPILATION + STEPS_PER_PATTERN_BYTE * pattern.len())?;
+                selected = Expression::compile(pattern);
+                selected.as_ref()
             }
-        }
+        };
+        let Some(Expression { regex, steps_per_byte }) = expression else { return Ok(false) };
+        self.work.spend((text.len() + 1) * steps_per_byte)?;
+        Ok(regex.is_match(text))
     }
 }
 

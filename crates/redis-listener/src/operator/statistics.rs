@@ -6,7 +6,7 @@ use super::{Baseline, lock};
 use crate::RedisServer;
 use bytes::Bytes;
 use flotilla_api::redis::Value;
-use flotilla_commands::{Command, SubscriptionKind};
+use flotilla_commands::{Command, Module, SubscriptionKind};
 use flotilla_host::metrics::Counter;
 use flotilla_host::process::{own_cpu_times, peak_resident_bytes, resident_bytes};
 use flotilla_listener::redis_metrics::RedisMetrics;
@@ -76,6 +76,7 @@ pub(crate) fn info(
         }),
         ("Replication", &|| crate::role::fields(role)),
         ("CPU", &cpu),
+        ("Modules", &|| modules(server)),
         ("Commandstats", &|| commands(&metrics, &baseline.metrics)),
         ("Cluster", &|| "cluster_enabled:0".to_owned()),
         ("Keyspace", &|| keyspace(keys.unwrap_or_default(), visible, &expiring)),
@@ -102,6 +103,11 @@ fn identity(server: &RedisServer) -> String {
          arch_bits:{bits} process_id:{process} run_id:{run_id} tcp_port:{port} \
          server_time_usec:{now} uptime_in_seconds:{uptime} uptime_in_days:{days}"
     )
+}
+
+fn modules(server: &RedisServer) -> String {
+    let line = |Module { name, version, .. }: &Module| format!("module:name={name},ver={version} ");
+    Module::all_at(server.node.format_level()).map(line).collect()
 }
 
 fn clients(metrics: &RedisMetrics, server: &RedisServer) -> String {

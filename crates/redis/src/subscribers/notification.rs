@@ -86,6 +86,10 @@ impl OpenRecords {
             (Some(_), None) if derived == Some(Event::SET) && change.deadline.is_some() => {
                 events.extend([Event::SET, Event::EXPIRE])
             }
+            // Only HTTP writes a document without a call.
+            (Some(_), None) if change.tag.is_document() && derived.is_none() => {
+                events.push(Event::JSON_SET)
+            }
             _ => events.extend(derived),
         }
         Notice { key: change.key.unshared(), events, is_write: true, signer }

@@ -75,11 +75,15 @@ impl Document {
             errors.push(format!("content type {content_type:?} is not documented"));
             return errors;
         };
+        // The header says which alternative applies, so a wrong page cannot pass as a document.
+        let is_document = response.header("flotilla-type") == Some("json");
+        let schema = content["schema"].get("anyOf");
+        let schema = schema.map_or(&content["schema"], |both| &both[usize::from(is_document)]);
         match content_type {
             _ if method == "HEAD" => {}
             "application/json" | "application/problem+json" => {
                 match serde_json::from_slice(&response.body) {
-                    Ok(json) => self.check(&content["schema"], &json, "the body", &mut errors),
+                    Ok(json) => self.check(schema, &json, "the body", &mut errors),
                     Err(error) => errors.push(format!("the body is not JSON: {error}")),
                 }
             }

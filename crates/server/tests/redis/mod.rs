@@ -8,6 +8,7 @@ mod caching;
 mod calls;
 mod confinement;
 mod databases;
+mod documents;
 mod events;
 mod figures;
 mod get_batches;

@@ -1,12 +1,10 @@
 //! `flotilla get`: prints the bytes of a value, or the items of a collection.
 
-use crate::collection::{KeyReader, Page, item_of, type_of};
+use crate::collection::{KeyReader, Page, item_of, type_of, write_whole};
 use anyhow::anyhow;
 use clap::Args;
 use flotilla_api::ErrorCode;
-use flotilla_api::http::{
-    Item, TIMEOUT_MAX, WAIT_MAX, parse_duration, write_item, write_item_with,
-};
+use flotilla_api::http::{TIMEOUT_MAX, WAIT_MAX, parse_duration, write_item_with};
 use flotilla_api::printable::escape_json;
 use flotilla_client::{Method, Request, Response, Retry, is_temporary};
 use flotilla_console::output::{escape_value, print, print_json, warn};
@@ -79,10 +77,7 @@ impl GetArgs {
         }
         if self.json {
             let mut text = Vec::new();
-            write_item(
-                &mut text,
-                &Item { value: Some(&response.body), ..item_of(&key, &response)? },
-            );
+            write_whole(&mut text, item_of(&key, &response)?, &response);
             print_json(&text)?;
         } else if std::io::stdout().is_terminal() {
             let value = response.body.strip_suffix(b"\n").unwrap_or(&response.body);

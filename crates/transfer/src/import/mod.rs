@@ -64,6 +64,8 @@ pub struct Put {
 pub enum Kind {
     #[default]
     String,
+    /// The value is JSON text.
+    Document,
     /// The value is a JSON list. The parts of a key follow each other directly.
     Items(Part),
     /// The key names a library of functions, and the value is its code.
@@ -110,6 +112,7 @@ impl Put {
     fn op(&self) -> PutOp<'_> {
         let content = match self.kind {
             Kind::String => Content::String(&self.value),
+            Kind::Document => Content::Document(&self.value),
             Kind::Items(Part { value_type, number, .. }) => {
                 Content::Items { value_type, json: &self.value, is_append: number > 1 }
             }

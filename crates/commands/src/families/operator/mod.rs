@@ -9,7 +9,7 @@ use crate::Parsed;
 use crate::ServerCommand;
 use crate::arguments::{Arguments, NAMES_MAX, ParseResult, shown, syntax_error};
 use crate::table::describe::help;
-use crate::table::{NONE, commands};
+use crate::table::{NONE, commands, modules};
 use bytes::Bytes;
 use flotilla_api::redis::Value;
 use flotilla_types::parse_integer;
@@ -77,7 +77,7 @@ commands! {
         "module", -2, NONE, [CONTAINER, VERBOSE], "",
             "Commands for modules", Parse(help);
         "module|list", 2, NONE, [NO_SCRIPT, VERBOSE], "",
-            "Returns an empty list", Parse(empty_list);
+            "Names the modules of Redis whose commands are built in", Parse(modules::list);
         "module|help", 2, NONE, [HELP, VERBOSE], "",
             "Lists the subcommands", Parse(help);
     }

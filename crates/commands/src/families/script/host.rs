@@ -1,6 +1,6 @@
 //! Gives a script the commands, the time and the seed of its call.
 
-use crate::{Command, Context, Flags, Limits, LookupError, Note, Parsed, Stop};
+use crate::{Command, Context, Flags, LookupError, Note, Parsed, Stop};
 use bytes::Bytes;
 use flotilla_api::redis::{Protocol, Value};
 use flotilla_lua::{Failure, Host, Mode, Stopped};
@@ -89,9 +89,7 @@ impl Host for CallHost<'_, '_> {
         if command.has(Flags::PUBLISH) {
             return Some(rights.allows_channel(KeyAccess::Write, &words[1]));
         }
-        let value_bytes_max = self.cx.limits().value_bytes_max;
-        let limits = Limits { value_bytes_max, now: self.cx.now() };
-        Some(match command.parse(words, limits, self.cx.space()) {
+        Some(match command.parse(words, self.cx.argument_limits(), self.cx.space()) {
             Parsed::Keys(plan) => plan.operations.iter().all(|each| rights.allows_operation(each)),
             _ if command.has(Flags::ADMIN | Flags::FLUSH) => rights.is_admin,
             _ => command.keys(words).all(|key| {

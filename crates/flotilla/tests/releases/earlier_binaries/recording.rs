@@ -2,9 +2,10 @@
 
 use super::{CLUSTERS, THIS_RELEASE, all_types, binary_of, source_of, write_cluster};
 use crate::cluster::TestCluster;
+use crate::releases::collections::start_with;
 use crate::releases::content::Content;
 use crate::releases::{
-    RELEASE_01, RELEASE_02, archive, current_binary, current_source, fixtures, names,
+    RELEASE_01, RELEASE_02, archive, current_binary, current_source, documents, fixtures, names,
 };
 use std::fs;
 
@@ -56,6 +57,19 @@ fn record_level_6() {
         let mut content = Content::load(&cluster);
         content.write(&cluster, "c");
         content.save(&cluster);
+        cluster.kill_all();
+        cluster
+    });
+}
+
+#[test]
+#[ignore = "writes to the source tree"]
+fn record_documents() {
+    record("level-6", "one-documents", || {
+        let mut cluster = TestCluster::new(1);
+        documents::fill(&mut start_with(&mut cluster, current_binary()));
+        cluster.command_of(current_binary(), "backup backup");
+        cluster.command_of(current_binary(), "export export");
         cluster.kill_all();
         cluster
     });

@@ -22,7 +22,7 @@ use flotilla_protocol::access::KeyAccess;
 use flotilla_protocol::recipient::Recipient;
 use flotilla_protocol::request::{Failure, FailureReason};
 use flotilla_protocol::terms::Relief;
-use flotilla_types::{Change, Key, Mutation, MutationResult, Outcome, Permit, RequestId};
+use flotilla_types::{Change, Feature, Key, Mutation, MutationResult, Outcome, Permit, RequestId};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -88,6 +88,9 @@ pub(super) async fn batch(
     let ops = parse_operations(&mut permit, request.memory_deadline(), parse).await?;
     drop(json);
     collections::check(request, &ops)?;
+    if ops.iter().any(|op| matches!(op, BatchOp::Write(write) if write.stores_document())) {
+        request.require_feature(Feature::Documents, "a document")?;
+    }
     let deadline = Instant::now() + request.time_left()?;
     let budget = &request.server.unread.responses;
     let permit = RefCell::new(permit);
@@ -204,8 +207,12 @@ impl Batch {
             BatchOp::Write(mutation) => {
                 let request_id = self.id.as_ref().map(|id| RequestId::of_part(id, place as u64));
                 let is_put = matches!(mutation.change, Change::Put { .. });
+                // Unlike a string, a document is written with a deadline that has passed.
+                let has_expired = mutation.stores_document()
+                    && mutation.deadline().is_some_and(|end| end <= self.node.agreed_time());
                 match self.send(requests::write(Mutation { request_id, ..mutation })).await {
                     Ok(MutationResult::Deleted { .. }) if is_put => BatchResult::Expired,
+                    Ok(MutationResult::Put { .. }) if has_expired => BatchResult::Expired,
                     Ok(result) => written(result),
                     Err(failure) => failed_write(failure),
                 }

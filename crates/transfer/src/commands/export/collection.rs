@@ -6,9 +6,9 @@
 
 use super::rows::Rows;
 use super::{Progress, RETRY_FOR, SPOOL_ERROR, write_line};
-use crate::collection::{KeyReader, Page, item_of, type_of};
+use crate::collection::{KeyReader, Page, item_of, type_of, write_whole};
 use anyhow::Context;
-use flotilla_api::http::{Item, write_item, write_item_with};
+use flotilla_api::http::{Item, write_item_with};
 use flotilla_api::printable::describe_key;
 use flotilla_client::{Client, Retry};
 use flotilla_commands::collections::summarize;
@@ -92,7 +92,7 @@ pub(super) async fn write_rows(
     write_part(splitter.finish())
 }
 
-/// `None` if the key has changed meanwhile. Since the scan, it may have become a string or absent.
+/// `None` if the key has changed meanwhile. Since the scan, it may be absent or have any type.
 async fn read_lines(
     reader: &KeyReader<'_>,
     progress: &mut Progress,
@@ -106,7 +106,7 @@ async fn read_lines(
     let item = item_of(key, &response)?;
     let Some(value_type) = type_of(&response) else {
         let mut line = Vec::new();
-        write_item(&mut line, &Item { value: Some(&response.body), ..item });
+        write_whole(&mut line, item, &response);
         write_line(&mut lines, key.space(), &line).context(SPOOL_ERROR)?;
         return Ok(Some(lines));
     };

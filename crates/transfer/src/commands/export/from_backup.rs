@@ -9,7 +9,7 @@ use super::rows::{Rows, page_number};
 use super::{BUFFER_BYTES, Progress, SPOOL_ERROR, Selection, libraries, write_line};
 use anyhow::{Context, ensure};
 use bytes::Bytes;
-use flotilla_api::http::{Item, write_item};
+use flotilla_api::http::{Item, write_document_item, write_item};
 use flotilla_api::printable::describe_key;
 use flotilla_backup::replay::Replay;
 use flotilla_commands::functions::{Catalog, Owner};
@@ -155,13 +155,14 @@ impl Found {
         progress.keys += 1;
         progress.show();
         let key = &row.key.clone();
-        if !row.tag.is_string() {
+        if row.tag.is_collection() {
             let context = || format!("cannot export {}", describe_key(key.space(), key.as_bytes()));
             let rows = Rows::new(row, Rc::clone(&self.pages));
             return write_rows(&rows, &revived, out, progress).await.with_context(context);
         }
         let mut line = Vec::new();
-        write_item(
+        let write = if row.tag.is_document() { write_document_item } else { write_item };
+        write(
             &mut line,
             &Item { key, version: row.version, value: Some(&row.value), expires_at: row.deadline },
         );

@@ -22,6 +22,7 @@ pub(super) struct RespWriter<'a> {
     /// The entries of the current stream, in order.
     entries: Vec<StreamId>,
     field_deadlines: Finds,
+    documents: Finds,
     consumers: Finds,
     own_libraries: Finds,
     pending_without_entry: Finds,
@@ -76,6 +77,7 @@ impl<'a> RespWriter<'a> {
             selected: None,
             entries: Vec::new(),
             field_deadlines: Finds::default(),
+            documents: Finds::default(),
             consumers: Finds::default(),
             own_libraries: Finds::default(),
             pending_without_entry: Finds::default(),
@@ -94,6 +96,7 @@ impl<'a> RespWriter<'a> {
                 self.own_libraries,
                 "left out libraries that belong to one user, because Redis shares all",
             ),
+            (self.documents, "documents need Redis 8, or a server with a JSON module"),
             (self.consumers, "left out the idle times of consumers, which no command sets"),
             (
                 self.pending_without_entry,
@@ -137,7 +140,9 @@ impl<'a> RespWriter<'a> {
         if self.selects && self.selected.replace(line.db) != Some(line.db) {
             self.push(words(&format!("SELECT {}", line.db)));
         }
-        if let Some(value) = field("value", line.value, line.value_b64)? {
+        let value = field("value", line.value, line.value_b64)?;
+        let is_document = line.r#type == ValueType::Json.name();
+        if !is_document && let Some(value) = value {
             self.command(
                 "SET",
                 key,
@@ -151,10 +156,20 @@ impl<'a> RespWriter<'a> {
             self.command("DEL", key, &[], "");
             self.entries.clear();
         }
-        let value_type = parse_collection_type(&line.r#type).map_err(Error::msg)?;
-        let items = parse_items(value_type, line.items.context("missing items")?.get())
-            .map_err(Error::msg)?;
-        self.add_items(key, value_type, items);
+        if is_document {
+            self.documents.add(key);
+            self.command(
+                "JSON.SET",
+                key,
+                &["$".into(), value.context("missing value")?.into()],
+                "",
+            );
+        } else {
+            let value_type = parse_collection_type(&line.r#type).map_err(Error::msg)?;
+            let items = parse_items(value_type, line.items.context("missing items")?.get())
+                .map_err(Error::msg)?;
+            self.add_items(key, value_type, items);
+        }
         if let Some(ms) = line.expires_at_ms.filter(|_| !line.more) {
             self.command("PEXPIREAT", key, &[], &ms.to_string());
         }

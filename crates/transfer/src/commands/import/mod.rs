@@ -310,9 +310,13 @@ impl Transfer {
                 state_file.add(&record);
             }
             self.import.note_field_deadlines(&record.field_deadlines());
-            let Record { line, space, key, part, is_library, value, expires_at_ms } = record;
-            let whole = if is_library { Kind::Library } else { Kind::String };
-            let kind = part.map_or(whole, Kind::Items);
+            let Record { line, space, key, part, value, expires_at_ms, .. } = record;
+            let kind = match part {
+                Some(part) => Kind::Items(part),
+                None if record.is_library => Kind::Library,
+                None if record.is_document => Kind::Document,
+                None => Kind::String,
+            };
             let put = Put { offset: self.count, line, space, key, kind, value, expires_at_ms };
             self.count += 1;
             if databases.insert(space) {

@@ -272,6 +272,7 @@ impl Copier {
         let put = |kind, value| Put { kind, value, expires_at_ms, ..put_of(route, key) };
         let spool = match content {
             Content::String(value) => return self.write(put(Kind::String, value.into())).await,
+            Content::Document(text) => return self.write(put(Kind::Document, text.into())).await,
             Content::Items(value_type, items) => {
                 let mut spool = Spool::new(value_type);
                 spool.add(&items)?;

@@ -16,7 +16,7 @@ use flotilla_console::CommandError;
 use flotilla_console::output::warn;
 use flotilla_console::resume::interruption;
 use flotilla_redis_source::{Activity, Libraries, Mode, Source};
-use flotilla_types::Space;
+use flotilla_types::{Feature, Space};
 use indicatif::{HumanCount, ProgressBar};
 use std::collections::BTreeSet;
 use std::io::IsTerminal;
@@ -39,10 +39,13 @@ struct Migration<'a> {
 
 pub(super) async fn run(args: &ImportArgs, url: &str) -> Result<(), CommandError> {
     let address = options::address_of(args, url).map_err(CommandError::Usage)?;
-    args.target.cluster_id().await?;
+    let format_level = format_level(args).await?;
     let mode = if args.follow { Mode::Follow } else { Mode::Once };
     let mut source = Source::open(address, options::sentinel(args), mode, args.retry_for).await?;
     source.check_field_deadlines().await?;
+    if Feature::Documents.is_allowed_at(format_level) {
+        source.include_documents();
+    }
     let mut migration = Migration {
         args,
         at_start: source.activity().await?,
@@ -55,6 +58,13 @@ pub(super) async fn run(args: &ImportArgs, url: &str) -> Result<(), CommandError
     let _ = tokio::time::timeout(args.target.timeout, migration.copier.import.stop()).await;
     args.print_summary(migration.copier.import.count(), migration.copied_keys(), result.is_ok())?;
     Ok(result?)
+}
+
+/// 0 for a release that does not report it.
+async fn format_level(args: &ImportArgs) -> anyhow::Result<u32> {
+    let body = args.target.get("/v1/cluster").await?;
+    let status: serde_json::Value = serde_json::from_slice(&body).context("invalid response")?;
+    Ok(status["format_level"].as_u64().unwrap_or(0) as u32)
 }
 
 impl Migration<'_> {

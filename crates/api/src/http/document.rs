@@ -1,0 +1,33 @@
+//! JSON documents in requests and responses. Outside of a body of its own, a document is a string
+//! with its text, beside `"type":"json"`.
+
+use crate::{ErrorCode, Problem};
+use bytes::Bytes;
+use flotilla_json::Error;
+use flotilla_types::{Change, Edit, Lifetime, Tag, Ttl, ValueType};
+
+pub(super) const TYPE_FIELD: &[u8] = b"\"type\":\"json\"";
+
+/// The text that is stored for a document.
+///
+/// # Errors
+/// If it is not JSON, or exceeds a limit.
+pub fn parse_document(text: &[u8], bytes_max: usize) -> Result<Bytes, Problem> {
+    let problem_of = |error: Error| {
+        let is_invalid = matches!(error, Error::Syntax { .. });
+        let code = if is_invalid { ErrorCode::BadBody } else { ErrorCode::TooLarge };
+        Problem::new(code, error.to_string())
+    };
+    let compact = flotilla_json::compact(text, bytes_max).map_err(problem_of)?;
+    Ok(compact.into_boxed_slice().into())
+}
+
+/// Replaces a key of any type with a document. It needs `Feature::Documents`.
+///
+/// # Errors
+/// Like [`parse_document`].
+pub fn put_document(text: &[u8], ttl: Option<Ttl>, bytes_max: usize) -> Result<Change, Problem> {
+    let text = parse_document(text, bytes_max)?;
+    let lifetime = ttl.map_or(Lifetime::Clear, Lifetime::Set);
+    Ok(Change::Edit(Box::new(Edit::store(Tag::of(ValueType::Json), &[], &text, lifetime))))
+}

@@ -1,0 +1,96 @@
+//! The limits of documents, and their format level. `testscripts/json` has the replies.
+
+use crate::{CallLimits, ErrorKind, MemoryStore};
+use flotilla_api::redis::Value;
+use flotilla_json::{DEPTH_MAX, VALUES_MAX};
+use flotilla_types::{Feature, VALUE_BYTES_DEFAULT_MAX};
+
+fn run(store: &mut MemoryStore, line: &str) -> Value {
+    store.run_words(&Vec::from_iter(line.split(' ').map(|word| word.to_owned().into())))
+}
+
+/// The command must name the limit, and leave the key `k` as it is.
+#[track_caller]
+fn assert_refused(store: &mut MemoryStore, line: &str, limit: &str) {
+    let before = store.run("JSON.GET k");
+    let reply = run(store, line);
+    assert!(matches!(&reply, Value::Error(text) if text.contains(limit)), "{line:.60}: {reply:?}");
+    assert_eq!(ErrorKind::of(&reply), Some(ErrorKind::Limit));
+    assert!(store.run("JSON.GET k") == before);
+}
+
+/// With the budget of a container of 256 MiB.
+fn small_node() -> MemoryStore {
+    MemoryStore::new(CallLimits::within(153 << 20, VALUE_BYTES_DEFAULT_MAX))
+}
+
+#[test]
+fn no_change_makes_a_document_too_deep_or_too_large() {
+    let mut store = MemoryStore::default();
+    let deepest = "[".repeat(DEPTH_MAX) + &"]".repeat(DEPTH_MAX);
+    assert_eq!(run(&mut store, &format!("JSON.SET k $ {deepest}")), Value::OK);
+    assert!(matches!(store.run("JSON.RESP k"), Value::Array(_)));
+    assert_refused(&mut store, &format!("JSON.SET k $ [{deepest}]"), "127 levels");
+    assert_refused(&mut store, "JSON.ARRAPPEND k $..* []", "127 levels");
+    assert_refused(&mut store, &format!("JSON.GET k ${}.a", "..*".repeat(9)), "5000000 steps");
+
+    store.limits.value_bytes_max = 8;
+    assert_eq!(run(&mut store, r#"JSON.SET k $ "123456""#), Value::OK);
+    assert_refused(&mut store, r#"JSON.STRAPPEND k "7""#, "--value-bytes-max");
+}
+
+#[test]
+fn small_node_edits_the_most_values_and_the_longest_string() {
+    let mut store = small_node();
+    let zeros = format!("JSON.SET k $ [{}0]", "0,".repeat(VALUES_MAX - 2));
+    assert_eq!(run(&mut store, &zeros), Value::OK);
+    assert_eq!(store.run("JSON.NUMINCRBY k [-1] 1"), Value::bulk(1));
+    assert_refused(&mut store, "JSON.ARRAPPEND k $ 0", "250000 values");
+
+    let text = "a".repeat(VALUE_BYTES_DEFAULT_MAX - 9);
+    assert_eq!(run(&mut store, r#"JSON.SET k $ {"s":""}"#), Value::OK);
+    assert_eq!(run(&mut store, &format!(r#"JSON.SET k s "{text}""#)), Value::OK);
+    assert_eq!(run(&mut store, r#"JSON.STRAPPEND k s "b""#), Value::Integer(text.len() as i64 + 1));
+}
+
+#[test]
+fn small_request_cannot_take_much_memory() {
+    let mut store = small_node();
+    let text = "a".repeat(10_000);
+    let strings = format!("JSON.SET k $ [{}[]]", r#""",[],"#.repeat(10_000));
+    assert_eq!(run(&mut store, &strings), Value::OK);
+    for line in [
+        format!(r#"JSON.SET k $[*] "{text}""#),
+        format!(r#"JSON.MERGE k $[*] "{text}""#),
+        format!(r#"JSON.STRAPPEND k $[*] "{text}""#),
+        format!(r#"JSON.ARRAPPEND k $[*] "{text}""#),
+        format!("JSON.GET k INDENT {text}"),
+        format!("JSON.GET k $[{}*]", "*,".repeat(100)),
+    ] {
+        assert_refused(&mut store, &line, "--memory-bytes");
+    }
+}
+
+#[test]
+fn earlier_level_neither_lists_nor_runs_the_commands() {
+    let mut store = MemoryStore::default();
+    let count = |store: &mut MemoryStore, line| match store.run(line) {
+        Value::Array(items) => items.iter().filter(|item| **item != Value::Null).count(),
+        other => panic!("{line}: {other:?}"),
+    };
+    for format_level in [Feature::Documents.level() - 1, Feature::Documents.level()] {
+        store.format_level = format_level;
+        let is_allowed = Feature::Documents.is_allowed_at(format_level);
+        for line in [
+            "MODULE LIST",
+            "COMMAND INFO json.set",
+            "COMMAND LIST FILTERBY ACLCAT json",
+            "COMMAND LIST FILTERBY MODULE rejson",
+        ] {
+            assert_eq!(count(&mut store, line) > 0, is_allowed, "{line}");
+        }
+        let reply = store.run(r#"EVAL "return redis.call('JSON.SET', 'k', '$', '1')" 0"#);
+        assert_eq!(format!("{reply:?}").contains("finish-upgrade"), !is_allowed, "{reply:?}");
+        assert_eq!(store.run("EXISTS k"), Value::Integer(is_allowed.into()));
+    }
+}

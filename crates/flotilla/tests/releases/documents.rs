@@ -1,0 +1,98 @@
+//! A recorded node, backup and export with JSON documents, and their refusal at earlier levels.
+
+use super::collections::start_with;
+use super::{RELEASE_06, current_binary};
+use crate::cluster::TestCluster;
+use crate::redis::Redis;
+use flotilla_api::redis::Value;
+
+const DEADLINE_MS: i64 = 4_102_444_800_000;
+
+/// The second one is stored in chunks.
+fn documents() -> [(&'static str, String); 2] {
+    let small = r#"{"z":[0.1,18446744073709551615,null],"a":"\"\n"}"#.to_owned();
+    [("small", small), ("large", format!("[{}0]", "0,".repeat(50_000)))]
+}
+
+pub(super) fn fill(redis: &mut Redis) {
+    for (key, text) in documents() {
+        redis.run(&format!("JSON.SET {key} $ {text}"));
+    }
+    redis.run("JSON.SET large $[7] 1");
+    redis.run("JSON.SET large $[7] 0");
+    redis.run(&format!("PEXPIREAT small {DEADLINE_MS}"));
+    redis.run("SET string {}");
+}
+
+fn assert_whole(redis: &mut Redis) {
+    for (key, text) in documents() {
+        assert!(redis.run(&format!("JSON.GET {key}")) == Value::bulk(text), "{key}");
+    }
+    assert_eq!(redis.run("PEXPIRETIME small"), Value::Integer(DEADLINE_MS));
+    assert_eq!(redis.run("GET string"), Value::bulk("{}"));
+}
+
+/// The node, and the commands that copy its keys.
+fn start_recorded() -> (TestCluster, [String; 3]) {
+    let mut recorded = TestCluster::unpack("level-6", "one-documents");
+    assert_whole(&mut start_with(&mut recorded, current_binary()));
+    let commands = [
+        format!("restore {}", recorded.path("backup").display()),
+        format!("import {}", recorded.path("export").display()),
+        format!("import --from redis://{}", recorded.spec(0).resp.expect("a Redis port")),
+    ];
+    (recorded, commands)
+}
+
+#[test]
+fn node_backup_and_export_open_whole() {
+    let (recorded, commands) = start_recorded();
+    for command in commands {
+        let mut empty = TestCluster::new(1);
+        let mut redis = start_with(&mut empty, current_binary());
+        empty.command_of(current_binary(), &command);
+        assert_whole(&mut redis);
+    }
+    let output_of = |line| recorded.command_of(current_binary(), line);
+    let start = r#"{"key":"small","type":"json","value":"{\"z\":[0.1,"#;
+    for line in ["export", "export --from backup", "get small --json"] {
+        assert!(output_of(line).contains(start), "{line}");
+    }
+    let commands = output_of("export --format resp --prefix small");
+    let position = |word| commands.find(word).unwrap_or_else(|| panic!("{commands}"));
+    assert!(position("DEL") < position("JSON.SET") && position("JSON.SET") < position("PEXPIREAT"));
+}
+
+#[test]
+fn documents_are_refused_until_the_upgrade_ends() {
+    let (_recorded, commands) = start_recorded();
+    let mut cluster = TestCluster::unpack(RELEASE_06, "one-types");
+    let mut redis = start_with(&mut cluster, current_binary());
+    redis.run("FLUSHALL");
+    for command in &commands {
+        let (code, output) = cluster.try_command(current_binary(), command);
+        assert!(code == 1 && output.contains("needs format level 6"), "{command}: {output}");
+    }
+    // `import --from` has copied all other keys.
+    assert_eq!(redis.run("KEYS *"), Value::Array(vec![Value::bulk("string")]));
+
+    let put = r#"[{"put":{"key":"k","type":"json","value":"1"}}]"#;
+    for is_upgraded in [false, true] {
+        if is_upgraded {
+            cluster.finish_upgrade();
+        }
+        for (line, body) in [
+            ("PUT /v1/kv/k?type=json", "1".to_owned()),
+            ("POST /v1/batch", format!(r#"{{"ops":{put}}}"#)),
+            ("POST /v1/txn", format!(r#"{{"else":{put}}}"#)),
+        ] {
+            let status = cluster.request(line, "", body.as_bytes()).status;
+            assert_eq!(status == 409, !is_upgraded, "{line}: {status}");
+        }
+        assert_eq!(redis.try_run("JSON.SET k $ 2") == Value::OK, is_upgraded);
+        for line in ["MODULE LIST", "INFO modules", "COMMAND INFO json.get"] {
+            let reply = format!("{:?}", redis.run(line)).to_lowercase();
+            assert_eq!(reply.contains("json"), is_upgraded, "{line}");
+        }
+    }
+}
