@@ -16,8 +16,10 @@ pub struct Module {
     feature: Feature,
 }
 
-static MODULES: &[Module] =
-    &[Module { name: "ReJSON", version: 20800, group: "json", feature: Feature::Documents }];
+static MODULES: &[Module] = &[
+    Module { name: "ReJSON", version: 20800, group: "json", feature: Feature::Documents },
+    Module { name: "search", version: 21000, group: "search", feature: Feature::Search },
+];
 
 impl Module {
     pub fn all_at(format_level: u32) -> impl Iterator<Item = &'static Module> {

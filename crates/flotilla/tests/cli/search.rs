@@ -115,6 +115,26 @@ fn indexes_follow_databases_rights_flushes_and_backups() {
 }
 
 #[test]
+fn search_finds_documents_by_their_paths() {
+    let cluster = TestCluster::small();
+    let mut redis = connect(&cluster, 0);
+    let long = format!(r#"JSON.SET c $ {{"tags":["x"],"n":3,"pad":"{}"}}"#, "x".repeat(200_000));
+    for line in [
+        r#"JSON.SET a $ {"tags":["x","y"],"n":1}"#,
+        r#"JSON.SET b $ {"tags":["y"],"n":2}"#,
+        &long,
+        "HSET d tags x",
+        "FT.CREATE docs ON JSON SCHEMA $.tags[*] AS tags TAG $.n AS n NUMERIC",
+        "JSON.NUMINCRBY a $.n 3",
+    ] {
+        redis.run(line);
+    }
+    assert_eq!(ask(&mut redis, "FT.SEARCH docs @tags:{x} SORTBY n RETURN 1 n"), "2 c n 3 a n 4");
+    assert_eq!(ask(&mut redis, "FT.SEARCH docs @n<3"), r#"1 b $ {"tags":["y"],"n":2}"#);
+    assert!(ask(&mut redis, "MODULE LIST").contains("name search"));
+}
+
+#[test]
 fn commands_outside_the_subset_and_searches_within_transactions_are_refused() {
     let cluster = TestCluster::small();
     let mut redis = connect(&cluster, 0);

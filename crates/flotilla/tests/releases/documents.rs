@@ -90,6 +90,8 @@ fn documents_are_refused_until_the_upgrade_ends() {
             assert_eq!(status == 409, !is_upgraded, "{line}: {status}");
         }
         assert_eq!(redis.try_run("JSON.SET k $ 2") == Value::OK, is_upgraded);
+        assert_eq!(redis.try_run("FT.CREATE i SCHEMA t TAG") == Value::OK, is_upgraded);
+        assert_eq!(format!("{:?}", redis.run("MODULE LIST")).contains("search"), is_upgraded);
         for line in ["MODULE LIST", "INFO modules", "COMMAND INFO json.get"] {
             let reply = format!("{:?}", redis.run(line)).to_lowercase();
             assert_eq!(reply.contains("json"), is_upgraded, "{line}");
