@@ -36,7 +36,7 @@ fn session_store_is_notified_of_an_expired_cart() {
 
 /// `valkey-cli --memkeys` sends the commands from `DBSIZE` to `MEMORY USAGE`.
 #[test]
-fn key_browsers_get_sizes_and_no_modules() {
+fn key_browsers_get_sizes_and_modules() {
     let script = "SET k value -> +OK
         DBSIZE -> :1
         READONLY -> +OK
@@ -44,7 +44,7 @@ fn key_browsers_get_sizes_and_no_modules() {
         TYPE k -> +string
         MEMORY USAGE k -> :6
         OBJECT ENCODING k -> $6 embstr
-        MODULE LIST -> *0";
+        MODULE LIST -> *2";
     with_client(async |client| client.expect(script).await);
 }
 

@@ -167,7 +167,7 @@ fn info_and_config_describe_the_node() {
             CONFIG GET slowlog-max-len -> *2 $15 slowlog-max-len $3 128
             CONFIG SET colour red -> -ERR Unknown option
             ROLE -> *3 $6 master :0 *0
-            MODULE LIST -> *0
+            MODULE LIST -> *2
             WAITAOF 1 0 0 -> *2 :1 :0
             COMMAND GETKEYS EVAL x 2 a b c -> *2 $1 a $1 b
             COMMAND GETKEYS EVAL x 0 -> *0
