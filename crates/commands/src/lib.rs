@@ -66,8 +66,8 @@ pub use limits::{CallLimits, limit_text};
 pub use local_store::{Found, LocalStore, NoReplicas, Source, Step};
 pub use memory_store::MemoryStore;
 pub use parsed::{
-    ClientCommand, ConnectionCommand, Credentials, KeyspaceCommand, Parsed, ScriptCacheCommand,
-    ServerCommand,
+    ClientCommand, ConnectionCommand, Credentials, IndexAction, KeyspaceCommand, Parsed,
+    ScriptCacheCommand, SearchCommand, ServerCommand,
 };
 pub use pass::{
     Attempt, Commit, Commits, Delay, Environment, Pass, Wanted, WantedHead, WantedPage, Written,
@@ -75,5 +75,5 @@ pub use pass::{
 pub use plain::{Plain, PlainPut};
 pub use plan::{Plan, Shape, reply_not_kept};
 pub use request::{Answer, CallReply, CallRequest, Caller, Note, reply_bytes, unshare};
-pub use table::{Command, Flags, LookupError};
+pub use table::{Command, Flags, LookupError, Module};
 pub use tree::{DetachedPages, SweepStep};

@@ -114,6 +114,10 @@ pub enum Feature {
     CheapPages,
     /// Tables have whole filters, which an earlier release would read again for each get.
     WholeFilters,
+    /// Keys can hold JSON documents.
+    Documents,
+    /// Indexes have definitions, and leaders keep views for searches.
+    Search,
 }
 
 impl Feature {
@@ -169,6 +173,8 @@ impl Feature {
             | Feature::BrakeReports
             | Feature::CountedPoints => 5,
             Feature::SizedCopies
+            | Feature::Documents
+            | Feature::Search
             | Feature::RoutedPops
             | Feature::PutBatches
             | Feature::ShardSetting

@@ -9,13 +9,15 @@ use std::path::Path;
 const DEPENDENCIES: &[(&str, &str)] = &[
     ("types", ""),
     ("allocator", "types"),
-    ("api", "types"),
+    ("json", ""),
+    ("api", "types json"),
     ("consensus", "types"),
     ("storage", "types"),
+    ("search", "types json"),
     ("client", "types api"),
     ("lua", "api"),
     ("protocol", "types consensus"),
-    ("commands", "types api lua"),
+    ("commands", "types json api lua"),
     ("control", "types protocol"),
     ("gateway", "types protocol"),
     ("local-cluster", "types api client protocol"),
@@ -23,8 +25,8 @@ const DEPENDENCIES: &[(&str, &str)] = &[
     ("feed", "types protocol gateway"),
     ("state-machine", "types storage protocol control"),
     ("input", "types api commands feed"),
-    ("node", "types consensus storage protocol control state-machine"),
-    ("redis", "types api protocol commands gateway executor feed"),
+    ("node", "types search consensus storage protocol control state-machine"),
+    ("redis", "types api search protocol commands gateway executor feed"),
     ("host", "types storage protocol node"),
     (
         "sim",
@@ -65,8 +67,8 @@ const DEPENDENCIES: &[(&str, &str)] = &[
     ),
     (
         "fuzzing",
-        "types api storage lua protocol commands control state-machine input node redis network \
-         feed http transfer",
+        "types json api storage lua protocol commands control state-machine input node redis \
+         network search feed http transfer",
     ),
     ("harness", "types api client protocol commands local-cluster sim load transfer"),
 ];

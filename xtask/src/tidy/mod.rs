@@ -23,8 +23,10 @@ const DETERMINISTIC: &[&str] = &[
     "state-machine",
     "node",
     "api",
+    "json",
     "lua",
     "commands",
+    "search",
     "storage",
 ];
 /// These must be deterministic too, but they have futures.

@@ -9,6 +9,7 @@ mod geo;
 mod hash;
 mod hash_deadlines;
 mod hyperloglog;
+mod json;
 mod key;
 mod keyspace;
 mod lcs;
@@ -19,6 +20,7 @@ pub(crate) mod pubsub;
 mod rename;
 pub(crate) mod script;
 pub(crate) mod script_cache;
+mod search;
 mod server;
 mod set;
 mod sort;
@@ -43,6 +45,7 @@ pub(crate) static FAMILIES: &[&[Command]] = &[
     sorted_set::COMMANDS,
     geo::COMMANDS,
     stream::COMMANDS,
+    search::COMMANDS,
     sort::COMMANDS,
     key::COMMANDS,
     rename::COMMANDS,
@@ -60,4 +63,5 @@ pub(crate) static FAMILIES: &[&[Command]] = &[
     operator::COMMANDS,
     cluster::COMMANDS,
     crate::table::describe::COMMANDS,
+    json::COMMANDS,
 ];

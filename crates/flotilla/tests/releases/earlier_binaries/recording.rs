@@ -5,7 +5,8 @@ use crate::cluster::TestCluster;
 use crate::releases::collections::start_with;
 use crate::releases::content::Content;
 use crate::releases::{
-    RELEASE_01, RELEASE_02, archive, current_binary, current_source, fixtures, names, packed_writes,
+    RELEASE_01, RELEASE_02, archive, current_binary, current_source, documents, fixtures, names,
+    packed_writes,
 };
 use std::fs;
 
@@ -65,6 +66,19 @@ fn record_level_6() {
         packed_writes::fill(&mut start_with(&mut cluster, current_binary()), "stored");
         cluster.stop_all();
         packed_writes::fill(&mut start_with(&mut cluster, current_binary()), "logged");
+        cluster.kill_all();
+        cluster
+    });
+}
+
+#[test]
+#[ignore = "writes to the source tree"]
+fn record_documents() {
+    record("level-6", "one-documents", || {
+        let mut cluster = TestCluster::new(1);
+        documents::fill(&mut start_with(&mut cluster, current_binary()));
+        cluster.command_of(current_binary(), "backup backup");
+        cluster.command_of(current_binary(), "export export");
         cluster.kill_all();
         cluster
     });
