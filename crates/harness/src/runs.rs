@@ -15,10 +15,10 @@ use crate::scenario::failover::{
 use crate::scenario::health::{
     catch_up, distance, healthy_nodes, moved_workers, one_way, round_trips, sick_node,
 };
-use crate::scenario::limits::{backlogs, commands, linear, returning_node};
+use crate::scenario::limits::{backlogs, commands, linear, returning_node, searches};
 use crate::scenario::{
     apps, bulk, cold, compare_etcd, compare_redis, compare_types, costs, dashboard, idle,
-    large_set, many_keys, mass_expiry, pairs, pressure, redis_pressure, scan, size, starts,
+    large_set, many_keys, mass_expiry, pairs, pressure, redis_pressure, scan, search, size, starts,
     watchers,
 };
 use anyhow::bail;
@@ -342,6 +342,24 @@ pub const RUNS: &[Run] = &[
         about: "real Redis libraries through a load balancer (apps/install)",
         options: "",
         kind: Custom(|context, report| Box::pin(apps::run(context, report))),
+    },
+    Run {
+        name: "search-apps",
+        about: "LangGraph, RedisVL and Redis OM, with one shard and with six (apps/install)",
+        options: "",
+        kind: Custom(|context, report| Box::pin(search::apps::run(context, report))),
+    },
+    Run {
+        name: "busy-index",
+        about: "searches for all documents while clients rewrite them, and what writers lose",
+        options: "--keys 1000 --clients 24 --duration 20s",
+        kind: Custom(|context, report| Box::pin(search::busy::run(context, report))),
+    },
+    Run {
+        name: "large-searches",
+        about: "the largest documents and queries, and a million documents, in 256 MiB (root)",
+        options: "--nodes 1 --keys 1000000 --clients 8",
+        kind: Custom(|context, report| Box::pin(searches::run(context, report))),
     },
     Run {
         name: "sentinel",

@@ -21,6 +21,7 @@ pub mod pairs;
 pub mod pressure;
 pub mod redis_pressure;
 pub mod scan;
+pub mod search;
 pub mod size;
 pub mod starts;
 pub mod watchers;

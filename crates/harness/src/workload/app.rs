@@ -41,6 +41,9 @@ impl App {
         ensure!(apps.join("node_modules").exists(), "run {}/install first", apps.display());
         let words: Vec<&str> = line.split(' ').collect();
         let mut command = match words[0].rsplit('.').next() {
+            Some("py") if words[0].starts_with("search/") => {
+                Command::new(apps.join("search/.venv/bin/python"))
+            }
             Some("py") => Command::new(apps.join(".venv/bin/python")),
             Some("rb") => Command::new("ruby"),
             _ => Command::new("node"),

@@ -243,6 +243,24 @@ fn apps() {
     expect_no_faults("apps");
 }
 
+#[test]
+#[ignore = "needs crates/harness/apps/install"]
+fn search_apps() {
+    expect_no_faults("search-apps");
+}
+
+#[test]
+#[ignore = "long"]
+fn busy_index() {
+    expect_no_faults("busy-index --keys 100 --clients 8 --duration 2s");
+}
+
+#[test]
+#[ignore = "needs root and a memory cgroup"]
+fn large_searches() {
+    expect_no_faults_in_cgroups("large-searches --keys 5000 --clients 3");
+}
+
 /// Each kind of fault once.
 #[test]
 #[ignore = "needs root, iptables, a memory cgroup and crates/harness/apps/install"]

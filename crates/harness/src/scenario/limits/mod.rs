@@ -6,6 +6,7 @@ pub mod commands;
 pub mod linear;
 mod nodes;
 pub mod returning_node;
+pub mod searches;
 pub(super) mod template;
 
 use crate::options::Options;

@@ -174,7 +174,7 @@ impl Walk<'_> {
 }
 
 /// A refusal asks the client to try again, or names a limit or its setting.
-fn is_refusal(error: &str) -> bool {
+pub(super) fn is_refusal(error: &str) -> bool {
     let kind = ErrorKind::of(&Value::Error(error.to_owned()));
     let names_limit = kind == Some(ErrorKind::Limit) || error.contains("--memory-bytes");
     (names_limit || error.contains("TRYAGAIN")) && !error.contains(OUTCOME_UNKNOWN)

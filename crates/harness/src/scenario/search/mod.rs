@@ -1,0 +1,4 @@
+//! Searches on real clusters. `limits::searches` has those that are large.
+
+pub mod apps;
+pub mod busy;
