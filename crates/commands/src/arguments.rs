@@ -15,7 +15,7 @@ pub struct Limits {
     pub value_bytes_max: usize,
     /// A time to live must not overflow from now.
     pub now: Timestamp,
-    /// Only commands with [`Flags::VERBOSE`] may use it, because others can get an earlier level.
+    /// It is up to date only for commands with [`Flags::LISTS_FEATURES`].
     pub format_level: u32,
 }
 

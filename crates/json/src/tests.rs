@@ -117,10 +117,20 @@ fn paths_end_at_their_limits() {
     let text = format!("[\"{}\"]", "a".repeat(STEPS_MAX / 10));
     assert_eq!(select("$[?@ =~ 'b']", &text).as_deref(), Ok(""));
     assert_eq!(select("$[?@ =~ 'a{300}b']", &text), Err(Error::TooMuchWork));
-    // Each filter begins again at the root, so this path needs the largest stack.
-    let descent = format!("${}[?", "[0]".repeat(DEPTH_MAX - 2));
-    let path = descent.repeat(PATH_NESTING_MAX) + "@" + &"]".repeat(PATH_NESTING_MAX);
-    assert_eq!(select(&path, &deepest).as_deref(), Ok("[]"));
+}
+
+/// Each filter begins again at the root. Searches follow paths on threads with this stack.
+#[test]
+fn deepest_path_fits_a_small_stack() {
+    let follow = |filters: usize| {
+        let descent = format!("${}[?", "[0]".repeat(DEPTH_MAX - 2));
+        select(&(descent.repeat(filters) + "@" + &"]".repeat(filters)), &nested(DEPTH_MAX))
+    };
+    let thread = std::thread::Builder::new().stack_size(512 << 10).spawn(move || {
+        assert_eq!(follow(2).as_deref(), Ok("[]"));
+        assert!(matches!(follow(PATH_NESTING_MAX), Err(Error::PathTooLarge { .. })));
+    });
+    thread.unwrap().join().unwrap();
 }
 
 #[test]

@@ -4,7 +4,7 @@
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
-use flotilla_types::{Key, KeyRange, Slots, Space};
+use flotilla_types::{Key, Slots, Space};
 
 /// The leader chooses it. So a request that arrives twice cannot replace a view.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
@@ -65,15 +65,11 @@ pub enum SearchReply {
 
 impl Scope {
     pub fn has_key(&self, key: &Key) -> bool {
-        key.space() == self.database
-            && self.prefixes.iter().any(|prefix| key.as_bytes().starts_with(prefix))
+        self.has_name(key.space(), key.as_bytes())
     }
 
-    /// The shortest range with all its keys.
-    pub fn bounds(&self) -> KeyRange {
-        let start = self.prefixes.first().cloned().unwrap_or_default();
-        let end = self.prefixes.last().and_then(|last| KeyRange::of_prefix(last).end);
-        KeyRange { space: self.database, start, end }
+    pub fn has_name(&self, space: Space, name: &[u8]) -> bool {
+        space == self.database && self.prefixes.iter().any(|prefix| name.starts_with(prefix))
     }
 }
 

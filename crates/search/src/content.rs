@@ -34,6 +34,12 @@ pub(crate) enum Source {
     Other(Location),
 }
 
+impl Source {
+    fn location(&self) -> Option<&Location> {
+        if let Source::Other(location) = self { Some(location) } else { None }
+    }
+}
+
 impl Content {
     pub fn bytes(&self) -> usize {
         self.0.iter().map(|(name, value)| PAIR_BYTES + name.len() + value.len()).sum()
@@ -58,6 +64,7 @@ impl Returned {
             }
             if listed.iter().all(|(other, _)| other != name) {
                 listed.push((name.clone(), source));
+                Location::check_patterns(listed.iter().filter_map(|(_, own)| own.location()))?;
             }
         }
         Ok(if words.is_empty() { Returned::Nothing } else { Returned::Listed(listed) })
@@ -70,7 +77,7 @@ impl Search<'_> {
         let mut bytes = 0;
         let mut add = |name: &Bytes, value: Option<Bytes>| {
             let Some(value) = value else { return Ok(()) };
-            bytes += name.len() + value.len();
+            bytes += PAIR_BYTES + name.len() + value.len();
             if bytes > CONTENT_BYTES_MAX {
                 let subject = format!("the content of {}", shown(key.as_bytes()));
                 return Err(Error::over_limit(subject, CONTENT_BYTES_MAX, "bytes"));
@@ -94,9 +101,9 @@ impl Search<'_> {
                 for (name, value) in &leading {
                     add(name, Some(value.clone()))?;
                 }
-                for (name, value) in fields.document().whole() {
-                    if leading.iter().all(|(other, _)| *other != name) {
-                        add(&name, Some(value))?;
+                for (name, value) in fields.document().whole().iter() {
+                    if leading.iter().all(|(other, _)| other != name) {
+                        add(name, Some(value.clone()))?;
                     }
                 }
             }

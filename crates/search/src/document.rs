@@ -4,20 +4,25 @@ use crate::Error;
 use crate::error::shown;
 use crate::hash::Hash;
 use bytes::Bytes;
-use flotilla_json::{Path, Value, Work};
+use flotilla_json::{PATTERNS_MAX, Path, STEPS_MAX, Value, Work};
 use flotilla_types::{Timestamp, ValueType};
+use std::borrow::Cow;
 use std::cell::RefCell;
 
-pub(crate) enum Document {
+const COMPARISONS_PER_STEP: usize = 16;
+
+pub(crate) struct Document {
+    stored: Stored,
+    /// The paths, values and conditions of a search share it. So it bounds the time and the memory
+    /// of one document, whatever the schema and the query.
+    work: RefCell<Work>,
+    /// Why the work has ended. The values that were found since then are incomplete.
+    failure: RefCell<Option<flotilla_json::Error>>,
+}
+
+enum Stored {
     Hash(Hash),
-    Json {
-        text: Bytes,
-        root: Value,
-        /// All paths of a search share it.
-        work: RefCell<Work>,
-        /// Why a path has failed. The values that were found since then are incomplete.
-        failure: RefCell<Option<flotilla_json::Error>>,
-    },
+    Json { text: Bytes, root: Value },
 }
 
 /// The name of a hash's field, or a path.
@@ -46,44 +51,80 @@ impl Location {
     pub(crate) fn identifier(&self) -> &Bytes {
         &self.identifier
     }
+
+    /// Each regular expression can take megabytes, so all paths of a command share their limit.
+    pub(crate) fn check_patterns<'a>(all: impl Iterator<Item = &'a Location>) -> Result<(), Error> {
+        let paths = all.filter_map(|location| location.path.as_ref());
+        if paths.map(Path::patterns).sum::<usize>() > PATTERNS_MAX {
+            return Err(Error::over_limit("the command", PATTERNS_MAX, "regular expressions"));
+        }
+        Ok(())
+    }
 }
 
 impl Document {
+    pub(crate) fn of_hash(hash: Hash) -> Document {
+        Document::new(Stored::Hash(hash))
+    }
+
     pub(crate) fn of_json(text: &Bytes) -> Option<Document> {
-        Some(Document::Json {
-            text: text.clone(),
-            root: Value::parse(text).ok()?,
-            work: RefCell::default(),
-            failure: RefCell::default(),
-        })
+        Some(Document::new(Stored::Json { text: text.clone(), root: Value::parse(text).ok()? }))
+    }
+
+    fn new(stored: Stored) -> Document {
+        Document { stored, work: RefCell::default(), failure: RefCell::default() }
+    }
+
+    /// Returns whether the work may be done. Otherwise [`Document::finish`] fails.
+    pub(crate) fn pay(&self, steps: usize) -> bool {
+        self.attempt(|work| work.spend(steps)).is_some()
+    }
+
+    /// Like [`Document::pay`], for memory or for a slow pass over bytes.
+    pub(crate) fn pay_for_bytes(&self, bytes: usize) -> bool {
+        self.pay(1 + bytes / Work::STEP_BYTES)
+    }
+
+    /// Like [`Document::pay`], for quick comparisons.
+    pub(crate) fn pay_for_comparisons(&self, count: usize) -> bool {
+        self.pay(1 + count / COMPARISONS_PER_STEP)
+    }
+
+    fn attempt<T>(
+        &self,
+        work: impl FnOnce(&mut Work) -> Result<T, flotilla_json::Error>,
+    ) -> Option<T> {
+        let mut failure = self.failure.borrow_mut();
+        if failure.is_some() {
+            return None;
+        }
+        work(&mut self.work.borrow_mut()).map_err(|error| *failure = Some(error)).ok()
     }
 
     pub(crate) fn find(&self, location: &Location) -> Found<'_> {
-        match self {
-            Document::Hash(hash) => {
+        match &self.stored {
+            Stored::Hash(hash) if self.pay_for_comparisons(hash.fields.len()) => {
                 let field = hash.fields.iter().find(|(name, _)| *name == location.identifier);
                 field.map_or(Found::Nothing, |(_, value)| Found::Bytes(value))
             }
-            Document::Json { root, work, failure, .. } => {
+            Stored::Hash(_) => Found::Nothing,
+            Stored::Json { root, .. } => {
                 let path = location.path.as_ref().expect("an index of documents has paths");
-                match path.select_within(root, &mut work.borrow_mut()) {
-                    Ok(values) if values.is_empty() => Found::Nothing,
-                    Ok(values) => Found::Json(values),
-                    Err(error) => {
-                        failure.replace(Some(error));
-                        Found::Nothing
-                    }
-                }
+                let values = self.attempt(|work| path.select_within(root, work));
+                values.filter(|values| !values.is_empty()).map_or(Found::Nothing, Found::Json)
             }
         }
     }
 
-    /// Call this after its last use. Returns the steps that paths have taken.
+    /// Call this after its last use. Returns the steps that were taken.
     pub(crate) fn finish(&self, key: &[u8]) -> Result<usize, Error> {
-        let Document::Json { work, failure, .. } = self else { return Ok(0) };
-        match &*failure.borrow() {
+        match &*self.failure.borrow() {
+            None => Ok(STEPS_MAX - self.work.borrow().steps_left()),
+            Some(flotilla_json::Error::TooMuchWork) => {
+                let subject = format!("the work of this schema and query for {}", shown(key));
+                Err(Error::over_limit(subject, STEPS_MAX, "steps"))
+            }
             Some(error) => Err(Error::new(format!("in {}, {error}", shown(key)))),
-            None => Ok(flotilla_json::STEPS_MAX - work.borrow().steps_left()),
         }
     }
 
@@ -102,14 +143,15 @@ impl Document {
     }
 
     /// All names and values, as a reply has them.
-    pub(crate) fn whole(&self) -> Vec<(Bytes, Bytes)> {
-        match self {
-            Document::Hash(hash) => hash.fields.clone(),
-            Document::Json { text, .. } => vec![("$".into(), text.clone())],
+    pub(crate) fn whole(&self) -> Cow<'_, [(Bytes, Bytes)]> {
+        match &self.stored {
+            Stored::Hash(hash) => Cow::Borrowed(&hash.fields),
+            Stored::Json { text, .. } => Cow::Owned(vec![("$".into(), text.clone())]),
         }
     }
 
     pub(crate) fn has_field_due_at(&self, time: Timestamp) -> bool {
-        matches!(self, Document::Hash(Hash { first_deadline: Some(first), .. }) if *first <= time)
+        let Stored::Hash(hash) = &self.stored else { return false };
+        hash.first_deadline.is_some_and(|first| first <= time)
     }
 }

@@ -78,8 +78,11 @@ impl<'a> Fields<'a> {
 
     /// For each of its texts. A phrase does not continue in the next one.
     pub(crate) fn words(&self, field: usize) -> &[Words] {
-        let words_of = |text: &&[u8]| Words::of(text, &self.schema.stopwords);
-        self.words[field].get_or_init(|| self.strings(field).iter().map(words_of).collect())
+        let words_of = |text: &&[u8]| {
+            let is_paid = self.document.pay_for_bytes(size_of::<Words>() + 2 * text.len());
+            is_paid.then(|| Words::of(text, &self.schema.stopwords))
+        };
+        self.words[field].get_or_init(|| self.strings(field).iter().map_while(words_of).collect())
     }
 
     /// The first value of the field.
@@ -103,11 +106,26 @@ impl<'a> Fields<'a> {
     fn values(&self, field: usize) -> Option<&Values<'a>> {
         let definition = &self.schema.fields[field];
         let read = || match self.document.find(&definition.location) {
-            Found::Nothing => Some(Values::Missing),
-            Found::Bytes(bytes) => Values::of_bytes(bytes, &definition.kind),
-            Found::Json(selected) => Values::of_json(&selected, &definition.kind),
+            Found::Bytes(bytes) if self.pay_for_bytes(bytes, &definition.kind) => {
+                Values::of_bytes(bytes, &definition.kind)
+            }
+            Found::Json(selected) if selected.iter().all(|value| self.pay_for_json(value)) => {
+                Values::of_json(&selected, &definition.kind)
+            }
+            _ => Some(Values::Missing),
         };
         self.values[field].get_or_init(read).as_ref()
+    }
+
+    fn pay_for_bytes(&self, bytes: &[u8], kind: &Kind) -> bool {
+        matches!(kind, Kind::Tag { .. } | Kind::Text { .. })
+            || self.document.pay_for_bytes(2 * bytes.len())
+    }
+
+    /// A path can select the same large array many times.
+    fn pay_for_json(&self, value: &Value) -> bool {
+        let size = value.size();
+        self.document.pay(2 * size.values) && self.document.pay_for_comparisons(size.string_bytes)
     }
 }
 

@@ -5,13 +5,10 @@
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
-use flotilla_types::page::{Content, END, entries, read_bytes, totals};
-use flotilla_types::{FieldTimes, Key, Pages, Tag, Timestamp};
+use flotilla_types::page::{Content, entries};
+use flotilla_types::{Key, Pages, Root, Tag, Timestamp};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// The seed and the next page number.
-const PAGING_BYTES: usize = 16;
-const STALE_BYTES: usize = 40;
 /// Before the field in a key: its hash if there are pages, or its deadline.
 const HASH_BYTES: usize = 7;
 const DEADLINE_BYTES: usize = 8;
@@ -42,29 +39,29 @@ pub(crate) enum ReadHash {
     Invalid,
 }
 
-struct Root {
-    page: Bytes,
-    level: u8,
-}
-
 /// `load` returns a page only if it is the wanted one.
 pub(crate) fn read<E>(
     tag: Tag,
     head: &Bytes,
     mut load: impl FnMut(&WantedPage) -> Result<Option<Bytes>, E>,
 ) -> Result<ReadHash, E> {
-    let Some([lasting, expiring]) = roots(tag, head) else { return Ok(ReadHash::Invalid) };
+    let mut roots = Vec::new();
+    if Root::for_each(tag, head, |root| roots.push(root)).is_none() {
+        return Ok(ReadHash::Invalid);
+    }
     let pages = Pages::of(tag, head);
     let mut hash = Hash { fields: Vec::new(), first_deadline: None };
     let mut wanted = Vec::new();
-    for (root, has_deadlines) in [(expiring, true), (lasting, false)] {
+    for (position, root) in roots.into_iter().enumerate().rev() {
+        // The second tree has the fields with a deadline.
+        let has_deadlines = position == 1;
         let name_start = match (has_deadlines, pages) {
             (true, _) => DEADLINE_BYTES,
             (false, Some(_)) => HASH_BYTES,
             (false, None) => 0,
         };
         // The pages from the root down, each with the offset of its next entry.
-        let mut path = vec![(root.page, 0)];
+        let mut path = vec![(head.slice_ref(root.page), 0)];
         while let Some((page, offset)) = path.last_mut() {
             let Some(entry) = entries(&page[*offset..]).next() else {
                 path.pop();
@@ -98,32 +95,4 @@ pub(crate) fn read<E>(
         }
     }
     Ok(if wanted.is_empty() { ReadHash::Whole(hash) } else { ReadHash::Lacks(wanted) })
-}
-
-/// The trees of the fields without and with a deadline.
-fn roots(tag: Tag, head: &Bytes) -> Option<[Root; 2]> {
-    let pages_bytes = if tag.has_pages { Pages::BYTES } else { 0 };
-    let (format, rest) = head.get(pages_bytes..)?.split_first()?;
-    let optional_bytes = match *format {
-        Pages::STALE_HEAD_FORMAT => STALE_BYTES,
-        FieldTimes::HEAD_FORMAT => FieldTimes::BYTES,
-        FieldTimes::STALE_HEAD_FORMAT => FieldTimes::BYTES + STALE_BYTES,
-        _ => 0,
-    };
-    let paging_bytes = if tag.has_pages { PAGING_BYTES } else { 0 };
-    let mut rest = rest.get(optional_bytes + paging_bytes..)?;
-    let lasting = take_root(head, &mut rest)?;
-    let _metadata = read_bytes(&mut rest)?;
-    let expiring = match rest {
-        [] => Root { page: Bytes::new(), level: 0 },
-        _ => take_root(head, &mut rest)?,
-    };
-    Some([lasting, expiring])
-}
-
-/// `rest` is a part of `head`.
-fn take_root(head: &Bytes, rest: &mut &[u8]) -> Option<Root> {
-    let level = *rest.split_off_first()?;
-    let page = rest.split_off(..totals(rest).end)?;
-    (*rest.split_off_first()? == END).then(|| Root { page: head.slice_ref(page), level })
 }

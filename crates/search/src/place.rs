@@ -1,9 +1,7 @@
 //! Places on a spherical Earth.
 
-use crate::arguments::{keyword, parse_number};
-
-/// The value that Redis uses.
-const EARTH_RADIUS_METERS: f64 = 6_372_797.560_856;
+use crate::arguments::parse_number;
+use flotilla_types::earth;
 
 /// In degrees.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -26,22 +24,7 @@ impl Place {
         Place::new([degrees(longitude)?, degrees(latitude)?])
     }
 
-    /// By the haversine formula.
     pub(crate) fn meters_to(self, other: Place) -> f64 {
-        let haversine = |degrees: f64| (degrees.to_radians() / 2.0).sin().powi(2);
-        let widths = self.latitude.to_radians().cos() * other.latitude.to_radians().cos();
-        let sum = haversine(other.latitude - self.latitude)
-            + widths * haversine(other.longitude - self.longitude);
-        2.0 * EARTH_RADIUS_METERS * sum.sqrt().min(1.0).asin()
-    }
-}
-
-pub(crate) fn meters_of_unit(unit: &[u8]) -> Option<f64> {
-    match keyword(unit).as_str() {
-        "M" => Some(1.0),
-        "KM" => Some(1_000.0),
-        "MI" => Some(1_609.34),
-        "FT" => Some(0.3048),
-        _ => None,
+        earth::meters_between([self.longitude, self.latitude], [other.longitude, other.latitude])
     }
 }

@@ -74,6 +74,7 @@ impl Schema {
                 return Err(Error::over_limit("the schema", FIELDS_MAX, "fields"));
             }
             schema.fields.push(field);
+            Location::check_patterns(schema.fields.iter().map(|field| &field.location))?;
         }
         if schema.fields.is_empty() {
             return Err(Error::new("SCHEMA needs at least one field"));

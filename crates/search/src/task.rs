@@ -93,12 +93,21 @@ pub enum Step {
 #[derive(Clone, Debug, Default, PartialEq, BorshSerialize, BorshDeserialize)]
 pub struct Scan {
     pub after: Option<Key>,
-    /// `None` asks for the statistics of the matches instead of the hits.
-    pub statistics: Option<Statistics>,
+    pub output: Output,
     /// A match that has expired by this clock conflicts.
     pub checked_until: Timestamp,
     /// A match must have no field that was due at this time.
     pub requested_at: Timestamp,
+}
+
+/// What a scan returns besides its counts.
+#[derive(Clone, Debug, Default, PartialEq, BorshSerialize, BorshDeserialize)]
+pub enum Output {
+    /// Those of its matches.
+    #[default]
+    Statistics,
+    /// Its best matches. Their scores use these statistics of all shards.
+    Hits(Statistics),
 }
 
 #[derive(Clone, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
@@ -278,11 +287,11 @@ impl<R: Rows> Run<'_, R> {
                 }
                 Verdict::Match => {
                     scanned.matches += 1;
-                    match &scan.statistics {
-                        Some(all) => {
+                    match &scan.output {
+                        Output::Hits(all) => {
                             ranking.add(search.hit(key.clone(), head.version, &fields, all))
                         }
-                        None => scanned.statistics.count(&search.query.count_terms(&fields)),
+                        Output::Statistics => scanned.statistics.count(&search.query.count_terms(&fields)),
                     }
                 }
             }
@@ -367,7 +376,7 @@ impl<R: Rows> Run<'_, R> {
             Ok(page.filter(|page| wanted.accepts(page)))
         };
         match hash::read(tag, value, load).map_err(Stop::Rows)? {
-            ReadHash::Whole(hash) => Ok(Document::Hash(hash)),
+            ReadHash::Whole(hash) => Ok(Document::of_hash(hash)),
             ReadHash::Lacks(pages) => Err(Stop::NeedsPages(pages)),
             ReadHash::Invalid => Err(invalid()),
         }

@@ -68,7 +68,12 @@ pub(crate) fn unescape(text: &[u8]) -> Cow<'_, [u8]> {
 }
 
 pub(crate) fn normalize(word: &[u8]) -> String {
-    String::from_utf8_lossy(word).to_lowercase()
+    fold(&String::from_utf8_lossy(word))
+}
+
+/// The lower case of a Greek sigma depends on its place in the word, so a prefix would not match.
+fn fold(text: &str) -> String {
+    text.to_lowercase().replace('ς', "σ")
 }
 
 /// Like [`normalize`], but bytes that are not UTF-8 stay distinct.
@@ -77,7 +82,7 @@ pub(crate) fn lower_case(text: &[u8]) -> Cow<'_, [u8]> {
         return Cow::Borrowed(text);
     }
     Cow::Owned(match str::from_utf8(text) {
-        Ok(text) => text.to_lowercase().into_bytes(),
+        Ok(text) => fold(text).into_bytes(),
         Err(_) => text.to_ascii_lowercase(),
     })
 }
@@ -105,6 +110,11 @@ impl Words {
 
     pub(crate) fn len(&self) -> usize {
         self.ends.len()
+    }
+
+    /// Its memory.
+    pub(crate) fn bytes(&self) -> usize {
+        size_of::<Words>() + self.letters.len() + size_of_val(&self.ends[..])
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &str> {

@@ -30,7 +30,7 @@ pub struct KeyReader<'a> {
 }
 
 /// `None` unless the response has a collection.
-pub fn type_of(response: &Response) -> Option<ValueType> {
+pub fn collection_type_of(response: &Response) -> Option<ValueType> {
     parse_collection_type(response.header(TYPE_HEADER)?).ok()
 }
 

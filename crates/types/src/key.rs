@@ -64,7 +64,7 @@ pub enum Match {
     Any,
     Versions(Vec<Version>),
     /// Any value that is not a string. Only for `if_none_match`: see [`Condition::and_string`].
-    Collection,
+    NotString,
 }
 
 /// A write happens only if its condition is true for the key's current version.
@@ -200,7 +200,7 @@ impl fmt::Display for Version {
 impl Match {
     fn matches(&self, present: Option<Version>) -> bool {
         match (self, present) {
-            (_, None) | (Match::Collection, _) => false,
+            (_, None) | (Match::NotString, _) => false,
             (Match::Any, Some(_)) => true,
             (Match::Versions(versions), Some(present)) => versions.contains(&present),
         }
@@ -214,16 +214,16 @@ impl Condition {
     pub const IF_PRESENT: Condition = Condition { if_match: Some(Match::Any), if_none_match: None };
     pub const IF_ABSENT: Condition = Condition { if_match: None, if_none_match: Some(Match::Any) };
 
-    /// Also refuses the write if the key is a collection. Needs format level 2.
+    /// Also refuses the write if the key is not a string. Needs format level 2.
     ///
-    /// An `if_none_match` is kept: [`Condition::IF_ABSENT`] already excludes collections.
+    /// An `if_none_match` is kept: [`Condition::IF_ABSENT`] already excludes such keys.
     #[must_use]
     pub fn and_string(self) -> Condition {
-        Condition { if_none_match: self.if_none_match.or(Some(Match::Collection)), ..self }
+        Condition { if_none_match: self.if_none_match.or(Some(Match::NotString)), ..self }
     }
 
     pub fn requires_string(&self) -> bool {
-        matches!(self.if_none_match, Some(Match::Collection))
+        matches!(self.if_none_match, Some(Match::NotString))
     }
 
     pub fn is_always(&self) -> bool {

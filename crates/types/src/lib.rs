@@ -4,6 +4,7 @@
 
 mod cold;
 mod counter;
+pub mod earth;
 mod edit;
 mod entry;
 mod evaluate;
@@ -60,7 +61,7 @@ pub use limit_factor::LimitFactor;
 pub use membership::{Member, MemberStep, Membership, MembershipChange, Role};
 pub use mutation::{Change, Mutation, MutationResult, RequestId, WriteRefusal};
 pub use outcome::Outcome;
-pub use pages::Pages;
+pub use pages::{Pages, Root};
 pub use patch::Patch;
 pub use pool::{Permit, Pool, PoolId, Pools, SMALL_BYTES_MAX};
 pub use rights::{DatabaseSet, KeyAccess, Rights};

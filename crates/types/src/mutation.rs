@@ -372,7 +372,7 @@ fn match_code(m: &Option<Match>) -> u8 {
         None => MATCH_NONE,
         Some(Match::Any) => MATCH_ANY,
         Some(Match::Versions(_)) => MATCH_VERSIONS,
-        Some(Match::Collection) => MATCH_COLLECTION,
+        Some(Match::NotString) => MATCH_COLLECTION,
     }
 }
 
@@ -410,7 +410,7 @@ fn decode_condition(reader: &mut Reader) -> Result<Condition, DecodeError> {
 fn decode_match(code: u8, reader: &mut Reader) -> Result<Option<Match>, DecodeError> {
     match code {
         MATCH_NONE => Ok(None),
-        MATCH_COLLECTION => Ok(Some(Match::Collection)),
+        MATCH_COLLECTION => Ok(Some(Match::NotString)),
         MATCH_ANY => Ok(Some(Match::Any)),
         MATCH_VERSIONS => {
             let count = reader.count(8, "versions")?;
@@ -431,7 +431,7 @@ mod tests {
         prop_oneof![
             Just(None),
             Just(Some(Match::Any)),
-            Just(Some(Match::Collection)),
+            Just(Some(Match::NotString)),
             proptest::collection::vec(any::<u64>().prop_map(Version), 0..4)
                 .prop_map(|v| Some(Match::Versions(v))),
         ]

@@ -81,30 +81,53 @@ impl Pages {
     }
 }
 
-/// The format of a head is in docs/internals/formats.md.
-fn sum_of_roots(head: &[u8]) -> Option<u64> {
-    const PAGING_BYTES: usize = 16;
-    const STALE_BYTES: usize = 40;
-    let (format, rest) = head.get(Pages::BYTES..)?.split_first()?;
-    let optional_bytes = match *format {
-        Pages::STALE_HEAD_FORMAT => STALE_BYTES,
-        FieldTimes::HEAD_FORMAT => FieldTimes::BYTES,
-        FieldTimes::STALE_HEAD_FORMAT => FieldTimes::BYTES + STALE_BYTES,
-        _ => 0,
-    };
-    let mut rest = rest.get(PAGING_BYTES + optional_bytes..)?;
-    let mut sum = take_root(&mut rest)?;
-    let _metadata = page::read_bytes(&mut rest)?;
-    while !rest.is_empty() {
-        sum = sum.checked_add(take_root(&mut rest)?)?;
+/// The top page of one of a collection's trees. It is a part of the head.
+#[derive(Clone, Copy, Debug)]
+pub struct Root<'a> {
+    /// 0 for a leaf.
+    pub level: u8,
+    pub page: &'a [u8],
+    bytes_below: u64,
+}
+
+impl<'a> Root<'a> {
+    /// Visits the roots in their order (docs/internals/formats.md). `None` if the head is invalid.
+    #[inline]
+    pub fn for_each(tag: Tag, head: &'a [u8], mut visit: impl FnMut(Root<'a>)) -> Option<()> {
+        /// The seed and the next page number.
+        const PAGING_BYTES: usize = 16;
+        const STALE_BYTES: usize = 40;
+        let (pages_bytes, paging_bytes) =
+            if tag.has_pages { (Pages::BYTES, PAGING_BYTES) } else { (0, 0) };
+        let (format, rest) = head.get(pages_bytes..)?.split_first()?;
+        let optional_bytes = match *format {
+            Pages::STALE_HEAD_FORMAT => STALE_BYTES,
+            FieldTimes::HEAD_FORMAT => FieldTimes::BYTES,
+            FieldTimes::STALE_HEAD_FORMAT => FieldTimes::BYTES + STALE_BYTES,
+            _ => 0,
+        };
+        let mut rest = rest.get(paging_bytes + optional_bytes..)?;
+        visit(Root::take(&mut rest)?);
+        let _metadata = page::read_bytes(&mut rest)?;
+        while !rest.is_empty() {
+            visit(Root::take(&mut rest)?);
+        }
+        Some(())
     }
+
+    fn take(rest: &mut &'a [u8]) -> Option<Root<'a>> {
+        let level = *rest.split_off_first()?;
+        let totals = page::totals(rest);
+        let (_end, page) = rest.split_off(..=totals.end)?.split_last()?;
+        Some(Root { level, page, bytes_below: totals.bytes_below })
+    }
+}
+
+fn sum_of_roots(head: &[u8]) -> Option<u64> {
+    let mut sum = 0u64;
+    let tag = Tag { has_pages: true, ..Tag::default() };
+    Root::for_each(tag, head, |root| sum = sum.saturating_add(root.bytes_below))?;
     // No disk is that large, and sums cannot overflow.
     (sum < 1 << 48).then_some(sum)
 }
 
-fn take_root(rest: &mut &[u8]) -> Option<u64> {
-    let _level = rest.split_off_first()?;
-    let totals = page::totals(rest);
-    rest.split_off(..=totals.end)?;
-    Some(totals.bytes_below)
-}

@@ -8,17 +8,17 @@ use flotilla_api::redis::{Pattern, Value};
 
 commands! {
     "server" {
-        "command", -1, NONE, [CONTAINER, VERBOSE], "",
+        "command", -1, NONE, [CONTAINER, VERBOSE, LISTS_FEATURES], "",
             "Describes all commands", Parse(info);
-        "command|count", 2, NONE, [VERBOSE], "",
+        "command|count", 2, NONE, [VERBOSE, LISTS_FEATURES], "",
             "Counts the commands", Parse(count);
-        "command|info", -2, NONE, [VERBOSE], "[name...]",
+        "command|info", -2, NONE, [VERBOSE, LISTS_FEATURES], "[name...]",
             "Returns arity, flags and keys of commands", Parse(info);
-        "command|docs", -2, NONE, [VERBOSE], "[name...]",
+        "command|docs", -2, NONE, [VERBOSE, LISTS_FEATURES], "[name...]",
             "Returns the help of commands", Parse(docs);
         "command|getkeys", -3, NONE, [VERBOSE], "command [arg...]",
             "Returns the keys of a command", Parse(keys);
-        "command|list", -2, NONE, [VERBOSE], "[FILTERBY PATTERN|ACLCAT|MODULE value]",
+        "command|list", -2, NONE, [VERBOSE, LISTS_FEATURES], "[FILTERBY PATTERN|ACLCAT|MODULE value]",
             "Returns the names of commands", Parse(list);
         "command|help", 2, NONE, [HELP, VERBOSE], "",
             "Lists the subcommands", Parse(help);

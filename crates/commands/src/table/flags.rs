@@ -82,6 +82,8 @@ bitflags::bitflags! {
         const FIELD_DEADLINES = 1 << 40;
         /// It needs `Feature::Documents`.
         const DOCUMENTS = 1 << 37;
+        /// Its reply lists commands or modules, which depend on the format level.
+        const LISTS_FEATURES = 1 << 38;
     }
 }
 

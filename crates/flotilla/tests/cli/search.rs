@@ -1,6 +1,7 @@
 //! Indexes and searches on real nodes: protocols, shards, rights, flushes, kills and backups.
 
 use super::TestCluster;
+use super::databases::{is_full, select, set};
 use crate::redis::Redis;
 use flotilla_api::redis::Value;
 
@@ -144,4 +145,28 @@ fn commands_outside_the_subset_and_searches_within_transactions_are_refused() {
     assert!(ask(&mut redis, script).contains("not allowed from script"));
     redis.run("MULTI");
     assert!(ask(&mut redis, "FT.SEARCH all *").contains("not allowed"));
+}
+
+#[test]
+fn documents_obey_quotas_and_leave_the_results_when_they_are_evicted() {
+    let cluster = TestCluster::small();
+    set(&cluster, "1 --cache --bytes-max 1MiB");
+    set(&cluster, "2 --bytes-max 1MiB");
+    let [mut cache, mut limited] = [1, 2].map(|database| select(&cluster, database));
+    let store = |n: usize| format!(r#"JSON.SET d{n} $ {{"n":{n},"t":"{}"}}"#, "x".repeat(10_000));
+
+    cache.run("FT.CREATE docs ON JSON SCHEMA $.n AS n NUMERIC");
+    for n in 0..300 {
+        cache.run(&store(n));
+    }
+    set(&cluster, "1 --none");
+    let kept: usize = ask(&mut cache, "DBSIZE").parse().unwrap();
+    assert!((50..200).contains(&kept), "{kept}");
+    assert_eq!(ask(&mut cache, "FT.SEARCH docs * LIMIT 0 0"), kept.to_string());
+
+    let stored = (0..300).position(|n| is_full(limited.try_run(&store(n)))).unwrap();
+    assert!((100..150).contains(&stored), "{stored}");
+    assert!(is_full(limited.try_run(r#"JSON.STRAPPEND d0 $.t "more""#)));
+    assert_eq!(ask(&mut limited, "JSON.NUMINCRBY d1 n 1"), "2");
+    assert_eq!(ask(&mut limited, "JSON.DEL d1 $.t"), "1");
 }

@@ -1,4 +1,4 @@
-//! A recorded node, backup and export with JSON documents, and their refusal at earlier levels.
+//! A recorded node, backup and export with JSON documents and an index, and their refusal at earlier levels.
 
 use super::collections::start_with;
 use super::{RELEASE_06, current_binary};
@@ -22,6 +22,7 @@ pub(super) fn fill(redis: &mut Redis) {
     redis.run("JSON.SET large $[7] 0");
     redis.run(&format!("PEXPIREAT small {DEADLINE_MS}"));
     redis.run("SET string {}");
+    redis.run("FT.CREATE numbers ON JSON PREFIX 1 s SCHEMA $.z[0] AS z NUMERIC");
 }
 
 fn assert_whole(redis: &mut Redis) {
@@ -32,10 +33,17 @@ fn assert_whole(redis: &mut Redis) {
     assert_eq!(redis.run("GET string"), Value::bulk("{}"));
 }
 
+fn assert_has_index(redis: &mut Redis) {
+    let found = Value::Array(vec![Value::Integer(1), Value::bulk("small")]);
+    assert_eq!(redis.run("FT.SEARCH numbers @z<1 NOCONTENT"), found);
+}
+
 /// The node, and the commands that copy its keys.
 fn start_recorded() -> (TestCluster, [String; 3]) {
     let mut recorded = TestCluster::unpack("level-6", "one-documents");
-    assert_whole(&mut start_with(&mut recorded, current_binary()));
+    let mut redis = start_with(&mut recorded, current_binary());
+    assert_whole(&mut redis);
+    assert_has_index(&mut redis);
     let commands = [
         format!("restore {}", recorded.path("backup").display()),
         format!("import {}", recorded.path("export").display()),
@@ -52,6 +60,9 @@ fn node_backup_and_export_open_whole() {
         let mut redis = start_with(&mut empty, current_binary());
         empty.command_of(current_binary(), &command);
         assert_whole(&mut redis);
+        if command.starts_with("restore") {
+            assert_has_index(&mut redis);
+        }
     }
     let output_of = |line| recorded.command_of(current_binary(), line);
     let start = r#"{"key":"small","type":"json","value":"{\"z\":[0.1,"#;

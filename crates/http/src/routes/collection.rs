@@ -78,12 +78,7 @@ pub(super) async fn response(
     }
     for _ in 0..ATTEMPTS_MAX {
         let head = head_of(&found);
-        let is_document = found.row.as_ref().is_some_and(|row| row.tag.is_document());
-        let mut response = read::response(found, condition);
-        if is_document && response.status == StatusCode::OK {
-            response.content_type = Some("application/json");
-            response.value_type = Some(ValueType::Json);
-        }
+        let response = read::response(found, condition);
         if let Some(cursor) = &parameters.cursor
             && matches!(response.status, StatusCode::OK | StatusCode::NOT_FOUND)
             && response.etag != Some(cursor.version)

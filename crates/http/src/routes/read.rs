@@ -21,7 +21,7 @@ pub(super) async fn get(request: &HttpRequest<'_>, key: &str) -> Result<Response
     let found = found.map_err(problem_of)?;
     let is_paged =
         ["cursor", "limit", "rows"].iter().any(|name| request.query.value(name).is_some());
-    if is_paged || found.row.as_ref().is_some_and(|row| !row.tag.is_string()) {
+    if is_paged || found.row.as_ref().is_some_and(|row| row.tag.is_collection()) {
         return Box::pin(collection::response(request, request.key(key)?, found, &condition)).await;
     }
     Ok(response(found, &condition))
@@ -45,16 +45,18 @@ async fn retry(request: &HttpRequest<'_>, read: TypedRequest<Found>) -> Result<F
 /// The response to a read, if `condition` allows it.
 pub(super) fn response(found: Found, condition: &Condition) -> Response {
     let mut response = match found.row {
-        Some(Row { version, value, expires_at, .. }) => {
+        Some(Row { version, tag, value, expires_at, .. }) => {
             // RFC 9110, section 13.2.2: `If-Match` comes first.
             let if_match = Condition { if_match: condition.if_match.clone(), if_none_match: None };
             let response = if condition.is_always() || condition.holds(Some(version)) {
                 // Otherwise a website could run the value as a script.
                 let headers = &[("x-content-type-options", "nosniff")];
-                Response {
-                    headers,
-                    ..Response::new(StatusCode::OK, "application/octet-stream", value)
-                }
+                let (value_type, content_type) = if tag.is_document() {
+                    (Some(tag.value_type), "application/json")
+                } else {
+                    (None, "application/octet-stream")
+                };
+                Response { headers, value_type, ..Response::new(StatusCode::OK, content_type, value) }
             } else if if_match.holds(Some(version)) {
                 Response::empty(StatusCode::NOT_MODIFIED)
             } else {

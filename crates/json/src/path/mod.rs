@@ -22,6 +22,7 @@ const STEPS_PER_MATCH: usize = 8;
 pub struct Path {
     segments: Vec<Segment>,
     is_legacy: bool,
+    patterns: usize,
 }
 
 #[derive(Clone, Debug)]
@@ -105,7 +106,9 @@ impl Work {
         self.steps_left
     }
 
-    fn spend(&mut self, steps: usize) -> Result<(), Error> {
+    /// # Errors
+    /// If too few are left.
+    pub fn spend(&mut self, steps: usize) -> Result<(), Error> {
         self.steps_left = self.steps_left.checked_sub(steps).ok_or(Error::TooMuchWork)?;
         Ok(())
     }
@@ -127,6 +130,11 @@ impl Path {
         !matches!(text, [b'$'] | [b'$', b'.' | b'[', ..])
     }
 
+    /// The number of its regular expressions. Each can take megabytes once it has been used.
+    pub fn patterns(&self) -> usize {
+        self.patterns
+    }
+
     pub fn is_root(&self) -> bool {
         self.segments.is_empty()
     }
@@ -144,7 +152,7 @@ impl Path {
         let (last, parent) = self.segments.split_last()?;
         match &last.selectors[..] {
             [Selector::Name(name)] if self.is_static() => {
-                Some((Path { segments: parent.to_vec(), is_legacy: self.is_legacy }, name))
+                Some((Path { segments: parent.to_vec(), ..*self }, name))
             }
             _ => None,
         }

@@ -37,7 +37,7 @@ pub(super) fn path(text: &[u8]) -> Result<Path, Error> {
     if !parser.rest().is_empty() {
         return Err(parser.expected("`.` or `[`"));
     }
-    Ok(Path { segments, is_legacy })
+    Ok(Path { segments, is_legacy, patterns: parser.patterns })
 }
 
 struct Parser<'a> {

@@ -1,7 +1,7 @@
 //! Follows a path through a document, and pays for each step.
 
 use super::{Comparison, Expression, Filter, Location, Operand, Pattern, Segment, Selector, Work};
-use crate::{Error, Value};
+use crate::{DEPTH_MAX, Error, Value};
 use std::cmp::Ordering;
 use std::ops::Range;
 
@@ -9,6 +9,8 @@ const STEPS_PER_COMPILATION: usize = 1_000;
 const STEPS_PER_PATTERN_BYTE: usize = 10;
 /// One step compares this many bytes.
 const BYTES_PER_STEP: usize = 64;
+/// A `$` in a filter begins again at the root, so the depth of the document does not bound this.
+const LEVELS_MAX: usize = 2 * DEPTH_MAX;
 
 /// Takes a match and its location, and returns the steps that this costs.
 type Found<'f, 'a> = dyn FnMut(&'a Value, &[u32]) -> usize + 'f;
@@ -24,13 +26,16 @@ impl<'a, 'w> Walk<'a, 'w> {
         Walk { root, work, location: Vec::new() }
     }
 
-    /// Each recursion enters a child, so the depth of the document bounds the stack.
+    /// Each recursion enters a child, so the length of the location bounds the stack.
     pub(super) fn follow(
         &mut self,
         segments: &[Segment],
         value: &'a Value,
         found: &mut Found<'_, 'a>,
     ) -> Result<(), Error> {
+        if self.location.len() > LEVELS_MAX {
+            return Err(Error::PathTooLarge { limit: LEVELS_MAX, unit: "levels with its filters" });
+        }
         let Some((segment, rest)) = segments.split_first() else {
             return self.work.spend(found(value, &self.location));
         };

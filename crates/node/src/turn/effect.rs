@@ -7,7 +7,7 @@ use flotilla_protocol::call::{CallJob, Question};
 use flotilla_protocol::message::PeerMessage;
 use flotilla_protocol::request::{LinkSecurity, Reply};
 use flotilla_protocol::transaction::ShardRead;
-use flotilla_search::Changes;
+use flotilla_search::{Changes, Write};
 use flotilla_state_machine::{
     GroupApply, PageJob, PageRead, RecoveryJob, ReplicaState, ScanJob, ShardView, ViewRead,
 };
@@ -86,6 +86,15 @@ impl SearchJob {
         fault: Option<PlantedFault>,
     ) -> Box<SearchJob> {
         Box::new(SearchJob { to, view: view.clone(), task: task.clone(), changes, fault })
+    }
+
+    /// Its memory while it waits for a thread.
+    pub fn bytes(&self) -> usize {
+        let bytes_of = |write: &Write| {
+            let value_bytes = write.value.as_ref().map_or(0, |(_, value)| value.len());
+            size_of::<Write>() + write.key.as_bytes().len() + value_bytes
+        };
+        self.task.len() + self.changes.writes.iter().map(bytes_of).sum::<usize>()
     }
 }
 

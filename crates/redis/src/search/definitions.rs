@@ -105,6 +105,7 @@ impl Index {
             let error = format!("the database has reached the limit of {INDEXES_MAX} indexes");
             return Err(Value::error(error));
         }
+        // The id tells apart the indexes that have had this name, also after a restore.
         let row = encode_with_format(FORMAT, &(service.random_id(), &self.words));
         let put = Mutation { condition: Condition::IF_ABSENT, ..Mutation::put(self.key(), row) };
         match service.request(requests::write(put)).await? {

@@ -1,7 +1,7 @@
 //! Runs a search on all shards, step by step, and starts again until its result is exact.
 
 use super::definitions::{Index, delete_if};
-use super::views::{Setback, View, Views, wrong_answer};
+use super::views::{RETRY_PAUSE, Setback, View, Views, wrong_answer};
 use crate::Service;
 use bytes::Bytes;
 use flotilla_api::redis::Value;
@@ -10,7 +10,7 @@ use flotilla_gateway::{RequestPermit, requests, timeout_at};
 use flotilla_protocol::request::{Failure, FailureReason};
 use flotilla_protocol::search::HoldId;
 use flotilla_protocol::terms::Relief;
-use flotilla_search::{Answer, Content, Hit, Scan, Scanned, Search, Statistics, Step};
+use flotilla_search::{Answer, Content, Hit, Output, Scan, Scanned, Search, Statistics, Step};
 use flotilla_types::{Instant, Key, Operation, Timestamp};
 use futures_util::future::join_all;
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -20,13 +20,16 @@ use std::time::Duration;
 
 /// After so many conflicts, a search holds back the writers.
 const CONFLICTS_BEFORE_HOLD: u32 = 2;
-/// Before a try that follows a failure, or a conflict in spite of a hold.
-const RETRY_PAUSE: Duration = Duration::from_millis(20);
 /// The steps of one search in flight. Each can return a megabyte.
 const STEPS_MAX: usize = 8;
 /// The keys that one request loads or deletes.
 const KEYS_MAX: usize = 1_000;
 const TOO_MANY_KEYS: &str = "the shards did not read the keys of the index in that time";
+
+/// The search for [`Evaluation::count`].
+pub(super) const COUNT_ALL: [&str; 6] = ["*", "LIMIT", "0", "0", "TIMEOUT", "0"];
+/// The search for [`Evaluation::delete_matches`]. Its limit is more than one step can find.
+pub(super) const FIND_ALL: [&str; 6] = ["*", "LIMIT", "0", "1000000", "TIMEOUT", "0"];
 
 pub(super) struct Evaluation<'a> {
     service: &'a Service,
@@ -70,7 +73,8 @@ impl<'a> Evaluation<'a> {
     /// The documents that matched at one moment during this call.
     pub(super) async fn search(&self) -> Result<Results, Value> {
         let requested_at = self.service.node.agreed_time();
-        self.repeat(async |hold| {
+        self.repeat(async |needs_hold| {
+            let hold = needs_hold.then(|| HoldId(self.service.random_id() as u64));
             let mut views = self.open(hold).await?;
             views.check().await?;
             self.collect(&views, requested_at).await
@@ -80,7 +84,7 @@ impl<'a> Evaluation<'a> {
 
     /// Sees each shard at its own moment, so it holds no writer.
     pub(super) async fn count(&self) -> Result<Counts, Value> {
-        let scan = Scan { statistics: Some(Statistics::default()), ..Scan::default() };
+        let scan = Scan::default();
         self.repeat(async |_| {
             let counts = Cell::new(Counts::default());
             let add = async |scanned: Scanned| {
@@ -98,7 +102,7 @@ impl<'a> Evaluation<'a> {
 
     /// It is not atomic, and continues for as long as it makes progress.
     pub(super) async fn delete_matches(&self, relief: Relief) -> Result<(), Value> {
-        let scan = Scan { statistics: Some(Statistics::default()), ..Scan::default() };
+        let scan = Scan { output: Output::Hits(Statistics::default()), ..Scan::default() };
         let delete = async |scanned: Scanned| {
             for hits in scanned.hits.chunks(KEYS_MAX) {
                 let delete = |hit: &Hit| Operation::Write(delete_if(hit.key.clone(), hit.version));
@@ -115,9 +119,10 @@ impl<'a> Evaluation<'a> {
         Views::open(&*self.service.node, self.index, self.words, self.deadline.get(), hold).await
     }
 
+    /// `attempt` learns whether it should hold back the writers.
     async fn repeat<T>(
         &self,
-        attempt: impl AsyncFn(Option<HoldId>) -> Result<T, Setback>,
+        attempt: impl AsyncFn(bool) -> Result<T, Setback>,
     ) -> Result<T, Value> {
         let node = &*self.service.node;
         let _permit = self.service.admit(0).map_err(|error| self.service.failure_reply(error))?;
@@ -126,8 +131,7 @@ impl<'a> Evaluation<'a> {
         loop {
             let began = node.now();
             let needs_hold = conflicts >= CONFLICTS_BEFORE_HOLD;
-            let hold = needs_hold.then(|| HoldId(self.service.random_id() as u64));
-            let setback = match attempt(hold).await {
+            let setback = match attempt(needs_hold).await {
                 Ok(result) => return Ok(result),
                 Err(setback) => setback,
             };
@@ -185,7 +189,7 @@ impl<'a> Evaluation<'a> {
             };
             scan_all(views, &scan, add).await?;
         }
-        scan.statistics = Some(statistics.into_inner());
+        scan.output = Output::Hits(statistics.into_inner());
 
         let bytes_max = self.service.settings().call_limits.reply_bytes_max;
         let memory = RefCell::new(Memory { permit: self.service.admit(0)?, bytes_max });

@@ -15,7 +15,7 @@ mod views;
 use crate::Session;
 use bytes::Bytes;
 use definitions::Index;
-use evaluation::Evaluation;
+use evaluation::{COUNT_ALL, Evaluation, FIND_ALL};
 use flotilla_api::redis::{OUTCOME_UNKNOWN, Value};
 use flotilla_commands::{IndexAction, SearchCommand};
 use flotilla_search::{Schema, Search};
@@ -45,7 +45,7 @@ impl Session<'_> {
             }
             IndexAction::Info => {
                 let index = self.load_index("ft.info", name, READ).await?;
-                let words = ["*", "LIMIT", "0", "0", "TIMEOUT", "0"].map(Bytes::from);
+                let words = COUNT_ALL.map(Bytes::from);
                 let search = Search::parse(&index.schema, &words).map_err(Value::error)?;
                 let counts = Evaluation::new(service, &index, &words, &search).count().await?;
                 Ok(replies::info(&index, counts, self.protocol))
@@ -76,8 +76,7 @@ impl Session<'_> {
     }
 
     async fn delete_documents(&self, index: &Index) -> Result<(), Value> {
-        let count = flotilla_search::limits::RESULTS_MAX.to_string();
-        let words: [Bytes; 4] = ["*".into(), "LIMIT".into(), "0".into(), count.into()];
+        let words = FIND_ALL.map(Bytes::from);
         let search = Search::parse(&index.schema, &words).map_err(Value::error)?;
         let evaluation = Evaluation::new(self.service, index, &words, &search);
         evaluation.delete_matches(self.relief).await.map_err(|error| match error {

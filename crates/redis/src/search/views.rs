@@ -7,8 +7,8 @@ use super::definitions::Index;
 use bytes::Bytes;
 use flotilla_api::http::TIMEOUT_DEFAULT;
 use flotilla_api::redis::Value;
-use flotilla_gateway::{Gateway, PendingResult, TypedRequest, requests};
-use flotilla_protocol::request::Failure;
+use flotilla_gateway::{Gateway, PendingResult, TypedRequest, on_behalf_of, requests};
+use flotilla_protocol::request::{Failure, FailureReason};
 use flotilla_protocol::search::{HoldId, Scope, SearchRead, SearchReply, ViewId};
 use flotilla_search::{Answer, Step, Task, WantedPage};
 use flotilla_types::{Instant, Key, Outcome, ShardId, Timestamp, planted_bug};
@@ -16,6 +16,8 @@ use futures_util::future::try_join_all;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+/// After a failure, or a conflict in spite of a hold.
+pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(20);
 /// The pages that are fetched at once.
 const PAGES_MAX: usize = 64;
 
@@ -85,7 +87,8 @@ impl<'a> Views<'a> {
         let lifetime_ms = deadline.saturating_since(node.now()).as_millis() as u32;
         let open = |view: &View| {
             let read = SearchRead::Open { scope: view.scope.clone(), hold, lifetime_ms };
-            views.send(requests::search(view.shard, read))
+            // Only the reply names the view, so it must arrive even if the client has left.
+            on_behalf_of(node, None, || views.send(requests::search(view.shard, read)))
         };
         let replies: Vec<_> = views.shards.iter().map(open).collect();
         // All replies are awaited, so that each view is closed again.
@@ -142,7 +145,15 @@ impl<'a> Views<'a> {
         let mut task = self.task(step);
         loop {
             let read = SearchRead::Evaluate { view: view.id(), task: task.encode() };
-            match answer_of(self.send(requests::search(view.shard, read)).await?)? {
+            let reply = match self.send(requests::search(view.shard, read)).await {
+                // To start again would only add to the load.
+                Err(Failure { reason: FailureReason::Overloaded, .. }) if !self.is_late() => {
+                    self.node.sleep(RETRY_PAUSE).await;
+                    continue;
+                }
+                reply => reply?,
+            };
+            match answer_of(reply)? {
                 Answer::NeedsPages(wanted) => self.fetch(&wanted, &mut task.pages).await?,
                 answer => return Ok(answer),
             }
@@ -189,8 +200,9 @@ impl Drop for Views<'_> {
     fn drop(&mut self) {
         for view in self.shards.iter().filter(|view| view.id.is_some() || self.hold.is_some()) {
             let close = SearchRead::Close { hold: self.hold, view: view.id };
-            // If it is lost, both end with their time.
-            drop(requests::search(view.shard, close).send(self.node, TIMEOUT_DEFAULT));
+            // The client may have left. If the request is lost, both end with their time.
+            let send = || requests::search(view.shard, close).send(self.node, TIMEOUT_DEFAULT);
+            drop(on_behalf_of(self.node, None, send));
         }
     }
 }

@@ -6,7 +6,8 @@
 //! | another get, while tables are in the page cache | the caller's |
 //! | another get, and a prefetch | `read` |
 //! | a get of a large value | `read-large`, once the reply has space |
-//! | a scan, a page, a step of a search, a snapshot or a scrub | `scan` |
+//! | a scan, a page, a step of a snapshot or a scrub | `scan` |
+//! | a step of a search | `search` |
 
 use super::StoreContext;
 use super::pace::Pace;
@@ -18,7 +19,7 @@ use flotilla_host::data_dir::StoreFailure;
 use flotilla_node::store_worker::ReadAttempt;
 use flotilla_node::turn::effect::RangeJob;
 use flotilla_node::{Event, MemoryBudget, ReadJob, ReplyTo, StoreEvent, run_range};
-use flotilla_protocol::request::{Failure, Reply};
+use flotilla_protocol::request::{Failure, FailureReason, Reply};
 use flotilla_storage::store::StateStore;
 use flotilla_types::{Instant, Permit};
 use std::sync::Arc;
@@ -32,6 +33,8 @@ const SMALL_VALUE_BYTES_MAX: usize = 128 << 10;
 const SPACE_TIMEOUT: Duration = Duration::from_millis(500);
 /// Wait between attempts to reserve space for a reply.
 const SPACE_PAUSE: Duration = Duration::from_millis(1);
+/// Each step of a search counts as at least this much, so that their queue is short too.
+const SEARCH_STEP_BYTES: usize = 64 << 10;
 
 /// A reply, and the damage that its read found.
 type Answer = (Reply, Option<StoreEvent>);
@@ -61,6 +64,10 @@ pub(crate) struct ReadPools {
     pub(super) small: Arc<Pool>,
     large: Arc<Pool>,
     scans: Arc<Pool>,
+    searches: Arc<Pool>,
+    /// The steps of searches that wait or run may have this much memory.
+    search_memory: flotilla_types::Pool,
+    mailbox: Arc<Mailbox>,
     pub(super) prefetched_rows: AtomicU64,
     expired_reads: AtomicU64,
 }
@@ -73,6 +80,10 @@ impl ReadPools {
             small: Pool::start("read", one_per_mib(4).clamp(2, 64), mailbox),
             large: Pool::start("read-large", one_per_mib(128).clamp(2, 16), mailbox),
             scans: Pool::start("scan", one_per_mib(256).clamp(2, 8), mailbox),
+            // One step can take 80 MiB, for the largest document and its values.
+            searches: Pool::start("search", one_per_mib(256).clamp(1, 8), mailbox),
+            search_memory: flotilla_types::Pool::new(budget.total_bytes / 16),
+            mailbox: Arc::clone(mailbox),
             prefetched_rows: AtomicU64::new(0),
             expired_reads: AtomicU64::new(0),
         }
@@ -91,8 +102,8 @@ impl ReadPools {
     }
 
     /// A pool precedes those to which it passes tasks.
-    fn all(&self) -> [&Pool; 3] {
-        [&self.small, &self.large, &self.scans]
+    fn all(&self) -> [&Pool; 4] {
+        [&self.small, &self.large, &self.scans, &self.searches]
     }
 }
 
@@ -129,13 +140,23 @@ impl<S: StateStore> Readers<S> {
     /// Passes reads of many rows to their threads. The results go to the mailbox.
     pub(crate) fn run_scans(&self, jobs: Vec<RangeJob>) {
         for job in jobs {
-            let lane = match job {
-                RangeJob::Scan(_) | RangeJob::Page(..) | RangeJob::Search(_) => Lane::Requests,
-                RangeJob::View(_) => Lane::Store,
+            let pools = &self.reader.0.pools;
+            let (pool, lane, permit) = match &job {
+                RangeJob::Scan(_) | RangeJob::Page(..) => (&pools.scans, Lane::Requests, None),
+                RangeJob::View(_) => (&pools.scans, Lane::Store, None),
+                RangeJob::Search(step) => {
+                    let bytes = SEARCH_STEP_BYTES + step.bytes();
+                    let Some(permit) = pools.search_memory.reserve(bytes) else {
+                        pools.mailbox.post(Report::Event(refuse_search(step.to)));
+                        continue;
+                    };
+                    (&pools.searches, Lane::Requests, Some(permit))
+                }
             };
             let shared = Arc::clone(&self.reader.0);
             let failure = self.failure.clone();
-            self.reader.0.pools.scans.push(lane, move |mailbox| {
+            pool.push(lane, move |mailbox| {
+                let _permit = permit;
                 for event in run_range(job) {
                     if let Event::Store(StoreEvent::Failed { disk_full: false, detail }) = &event {
                         failure.note(detail);
@@ -153,6 +174,12 @@ impl<S: StateStore> Readers<S> {
         }
         self.store()
     }
+}
+
+fn refuse_search(to: ReplyTo) -> Event {
+    let detail = "too many searches wait for this node: try again, or raise --memory-bytes";
+    let reply = Reply::Failed(Failure::not_applied(FailureReason::Overloaded, detail));
+    Event::Store(StoreEvent::PartRead { to, reply })
 }
 
 impl<S> Drop for Readers<S> {

@@ -16,6 +16,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, RangeBounds};
 use std::rc::Rc;
 
+const BYTES_PER_COMPARISON: usize = 8;
+
 /// Fields are positions in the schema.
 #[derive(Debug)]
 pub(crate) struct Query {
@@ -149,7 +151,9 @@ impl Query {
     /// That of the nearest vector in the field. `None` if it has none.
     pub(crate) fn distance(&self, position: usize, fields: &Fields) -> Option<f64> {
         let Distance { field, format, vector, .. } = &self.distances[position];
-        fields.vectors(*field).iter().map(|own| format.distance(own, vector)).reduce(f64::min)
+        let is_paid = |_: &&Vec<f64>| fields.document().pay_for_comparisons(vector.len());
+        let vectors = fields.vectors(*field).iter().take_while(is_paid);
+        vectors.map(|own| format.distance(own, vector)).reduce(f64::min)
     }
 
     pub(crate) fn named_distances(&self) -> impl Iterator<Item = (usize, &Bytes)> {
@@ -197,14 +201,23 @@ impl Query {
                 let term = &self.terms[*position];
                 term.fields.iter().any(|field| term.occurrences(*field, fields) > 0)
             }
-            Node::Tags { field, whole, patterns } => fields.tags(*field).any(|tag| {
-                whole.contains(&*tag) || patterns.iter().any(|pattern| pattern.matches(&tag))
-            }),
+            Node::Tags { field, whole, patterns } => {
+                let bytes: usize = fields.strings(*field).iter().map(|text| 8 + text.len()).sum();
+                let is_wanted = |tag: &[u8]| {
+                    whole.contains(tag) || patterns.iter().any(|pattern| pattern.matches(tag))
+                };
+                fields.document().pay_for_bytes(bytes * (1 + patterns.len()))
+                    && fields.tags(*field).any(|tag| is_wanted(&tag))
+            }
             Node::Range { field, bounds } => {
-                fields.numbers(*field).iter().any(|number| bounds.contains(number))
+                let numbers = fields.numbers(*field);
+                fields.document().pay_for_comparisons(numbers.len())
+                    && numbers.iter().any(|number| bounds.contains(number))
             }
             Node::Circle { field, center, meters } => {
-                fields.places(*field).iter().any(|place| center.meters_to(*place) <= *meters)
+                let places = fields.places(*field);
+                fields.document().pay(places.len())
+                    && places.iter().any(|place| center.meters_to(*place) <= *meters)
             }
             Node::Within { distance, radius } => {
                 self.distance(*distance, fields).is_some_and(|distance| distance <= *radius)
@@ -220,12 +233,19 @@ impl Term {
         let words = || texts().flat_map(Words::iter);
         let is_stemmed =
             matches!(fields.schema().fields[field].kind, Kind::Text { is_stemmed: true, .. });
+        let document = fields.document();
+        let passes = if let Form::Phrase(phrase) = &self.form { phrase.len() } else { 1 };
+        let bytes: usize = texts().map(Words::bytes).sum();
+        if !document.pay_for_comparisons(passes * bytes / BYTES_PER_COMPARISON) {
+            return 0;
+        }
         match &self.form {
             Form::Word { word, stem: Some(wanted) } if is_stemmed => {
+                let has_stem = |own: &str| document.pay(1) && stem(own) == **wanted;
                 // The first byte saves most calls of the stemmer.
                 let is_related = |own: &&str| {
                     own.as_bytes().first() == word.as_bytes().first()
-                        && (own == word || own == wanted || stem(own) == **wanted)
+                        && (own == word || own == wanted || has_stem(own))
                 };
                 words().filter(is_related).count()
             }

@@ -15,10 +15,11 @@ use super::{Distance, Form, Nearest, Node, Query, Settings, Term};
 use crate::arguments::{invalid, keyword, parse_count, parse_weight};
 use crate::error::shown;
 use crate::limits::{CONDITIONS_MAX, DEPTH_MAX, QUERY_VECTORS_MAX, RESULTS_MAX};
-use crate::place::{Place, meters_of_unit};
+use crate::place::Place;
 use crate::text::{Words, lower_case, normalize, stem, word_length};
 use crate::{Error, Field, Kind, Schema};
 use bytes::Bytes;
+use flotilla_types::earth::meters_of_unit;
 use std::collections::BTreeSet;
 use std::ops::Bound::{self, Excluded, Included, Unbounded};
 use std::rc::Rc;
@@ -125,6 +126,9 @@ impl<'a> Parser<'a> {
                 Ok(Some(Node::All))
             }
             _ => match self.scanner.quoted()? {
+                Some(_) if self.scanner.skip_adjacent("*") => {
+                    Err(Error::unsupported("a star after a quoted text"))
+                }
                 Some(text) => self.phrase(text),
                 None => self.word(),
             },
@@ -239,7 +243,9 @@ impl<'a> Parser<'a> {
             }
             let Starred { bytes, stars } = self.scanner.tag()?;
             let tag = normalize(&bytes);
-            if let Some(pattern) = Pattern::new(&tag, stars) {
+            // Stored tags have no spaces around them.
+            let part = if stars.is_after { &tag[..] } else { tag.trim_ascii_end() };
+            if let Some(pattern) = Pattern::new(part, stars) {
                 self.add_conditions(1)?;
                 patterns.push(pattern);
             } else if tag.trim_ascii().is_empty() && !self.schema.fields[field].indexes_empty {

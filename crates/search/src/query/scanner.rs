@@ -193,7 +193,7 @@ impl<'a> Scanner<'a> {
         self.offset = self.text.len() - self.rest().trim_ascii_start().len();
     }
 
-    fn skip_adjacent(&mut self, symbol: &str) -> bool {
+    pub(super) fn skip_adjacent(&mut self, symbol: &str) -> bool {
         let is_next = self.rest().starts_with(symbol.as_bytes());
         if is_next {
             self.offset += symbol.len();

@@ -240,3 +240,13 @@ proptest! {
         Index::of_documents(schema, &documents).assert_finds("", &[(&query, &expected)]);
     }
 }
+
+#[test]
+fn patterns_match_whatever_follows_them_or_their_last_letter() {
+    let index = Index::of_documents(
+        "SCHEMA $[0] AS tag TAG $[0] AS text TEXT",
+        &[r#"["a@b.c"]"#, r#"["ΟΔΟΣΗΜΑ"]"#],
+    );
+    index.assert_finds("", &[("@tag:{ *.c | x }", "a"), ("@tag:{ΟΔΟΣ*}", "b"), ("ΟΔΟΣ*", "b")]);
+    assert!(index.search("\"οδο\"*", "").unwrap_err().contains("not supported"));
+}

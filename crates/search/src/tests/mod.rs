@@ -1,12 +1,13 @@
 //! Runs searches on shards in memory, with the same steps as the client's node.
 
 mod definitions;
+mod limits;
 mod matching;
 mod results;
 mod steps;
 
 use crate::{
-    Answer, Changes, Content, Hit, Listing, Rows, Scan, Scanned, Schema, Search, Statistics, Step,
+    Answer, Changes, Content, Hit, Listing, Output, Rows, Scan, Scanned, Schema, Search, Statistics, Step,
     Task,
 };
 use bytes::Bytes;
@@ -119,10 +120,10 @@ impl Index {
         }
     }
 
-    fn scan(&self, search: &[Bytes], all: Option<Statistics>) -> Result<Vec<Scanned>, String> {
+    fn scan(&self, search: &[Bytes], output: Output) -> Result<Vec<Scanned>, String> {
         let mut steps = Vec::new();
         for shard in &self.shards {
-            let mut scan = Scan { statistics: all.clone(), ..Scan::default() };
+            let mut scan = Scan { output: output.clone(), ..Scan::default() };
             loop {
                 let answer = self.run(shard, search, Step::Scan(scan.clone()))?;
                 let Answer::Scanned(scanned) = answer else { panic!("{answer:?}") };
@@ -140,10 +141,10 @@ impl Index {
         let schema = Schema::parse(&self.definition).unwrap();
         let search = Search::parse(&schema, words).map_err(|error| error.to_string())?;
         let mut statistics = Statistics::default();
-        for step in self.scan(words, None)? {
+        for step in self.scan(words, Output::Statistics)? {
             statistics.add(&step.statistics);
         }
-        let steps = self.scan(words, Some(statistics))?;
+        let steps = self.scan(words, Output::Hits(statistics))?;
         let mut ranking = search.ranking();
         for hit in steps.iter().flat_map(|step| &step.hits) {
             ranking.add(hit.clone());

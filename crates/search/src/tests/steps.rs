@@ -8,7 +8,7 @@ use flotilla_types::{Key, Tag, Timestamp};
 use std::time::Duration;
 
 fn scan_step() -> Scan {
-    Scan { statistics: Some(Statistics::default()), ..Scan::default() }
+    Scan { output: crate::Output::Hits(Statistics::default()), ..Scan::default() }
 }
 
 fn index_of(store: &MemoryStore) -> Index {

@@ -1,6 +1,6 @@
 //! `flotilla get`: prints the bytes of a value, or the items of a collection.
 
-use crate::collection::{KeyReader, Page, item_of, type_of, write_whole};
+use crate::collection::{KeyReader, Page, item_of, collection_type_of, write_whole};
 use anyhow::anyhow;
 use clap::Args;
 use flotilla_api::ErrorCode;
@@ -71,7 +71,7 @@ impl GetArgs {
         }
         let response = response.into_success()?;
         let key = Key::in_space(self.database.space(), self.key.clone().into_vec())?;
-        if let Some(value_type) = type_of(&response) {
+        if let Some(value_type) = collection_type_of(&response) {
             self.print_collection(&key, value_type.name(), response).await?;
             return Ok(ExitCode::SUCCESS);
         }

@@ -7,7 +7,7 @@
 use super::batch::{BatchError, BatchResult};
 use super::sorter::Sorter;
 use super::{ImportCount, ImportPlan, Kind, Put};
-use crate::collection::{KeyReader, Page, type_of};
+use crate::collection::{KeyReader, Page, collection_type_of};
 use anyhow::{Context, bail};
 use flotilla_api::http::PutOp;
 use flotilla_client::{Retry, is_temporary};
@@ -240,7 +240,7 @@ impl Upload {
             retry_for: self.plan.retry_for,
         };
         let response = reader.get("").await?;
-        if type_of(&response) != Some(part.value_type) {
+        if collection_type_of(&response) != Some(part.value_type) {
             return Ok(None);
         }
         let version = response.version().context("the response has no version")?;

@@ -85,13 +85,8 @@ fn parse_point(longitude: &[u8], latitude: &[u8]) -> Result<Point, Value> {
 
 /// Returns its length in meters.
 fn parse_unit(word: &[u8]) -> Result<f64, Value> {
-    match &word.to_ascii_lowercase()[..] {
-        b"m" => Ok(1.0),
-        b"km" => Ok(1000.0),
-        b"ft" => Ok(0.3048),
-        b"mi" => Ok(1609.34),
-        _ => Err(Value::error("unsupported unit provided. please use M, KM, FT, MI")),
-    }
+    flotilla_types::earth::meters_of_unit(word)
+        .ok_or_else(|| Value::error("unsupported unit provided. please use M, KM, FT, MI"))
 }
 
 fn distance_reply(distance: f64) -> Value {

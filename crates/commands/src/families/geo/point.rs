@@ -3,6 +3,7 @@
 //! The map is a grid of 2^26 by 2^26 cells. A score interleaves the bits of a cell's column and
 //! row, so each cell of a coarser grid is one range of scores.
 
+use flotilla_types::earth;
 use std::ops::Range;
 
 const GRID_BITS: u32 = 26;
@@ -10,8 +11,6 @@ const GRID_CELLS: f64 = (1u64 << GRID_BITS) as f64;
 const LONGITUDE_MAX: f64 = 180.0;
 /// The edge of the Web Mercator projection.
 const LATITUDE_MAX: f64 = 85.051_128_78;
-/// The value that Redis uses.
-const EARTH_RADIUS_METERS: f64 = 6_372_797.560_856;
 /// More cells fit an area better, but each costs a descent of the tree.
 const COVER_CELLS_MAX: i64 = 16;
 
@@ -57,17 +56,9 @@ impl Point {
         (1..=10).map(digit).chain(['0']).collect()
     }
 
-    /// In meters, by the haversine formula.
+    /// In meters.
     pub(super) fn distance(self, other: Point) -> f64 {
-        let from = self.latitude.to_radians();
-        let to = other.latitude.to_radians();
-        if self.longitude == other.longitude {
-            return EARTH_RADIUS_METERS * (to - from).abs();
-        }
-        let north = ((to - from) / 2.0).sin();
-        let east = ((other.longitude.to_radians() - self.longitude.to_radians()) / 2.0).sin();
-        let haversine = north * north + from.cos() * to.cos() * east * east;
-        2.0 * EARTH_RADIUS_METERS * haversine.sqrt().min(1.0).asin()
+        earth::meters_between([self.longitude, self.latitude], [other.longitude, other.latitude])
     }
 }
 
@@ -114,7 +105,7 @@ impl Area {
 
     /// The most degrees by which a point of the area can differ from the center.
     fn reach(self, center: Point) -> Point {
-        let angle = |meters: f64| (meters / EARTH_RADIUS_METERS).min(std::f64::consts::PI);
+        let angle = |meters: f64| (meters / earth::RADIUS_METERS).min(std::f64::consts::PI);
         let (across, along) = match self {
             Area::Circle { radius } => (angle(radius), angle(radius)),
             Area::Rectangle { width, height } => (angle(width / 2.0), angle(height / 2.0)),

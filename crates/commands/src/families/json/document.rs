@@ -203,7 +203,7 @@ fn walk<T>(
     let mut work = Work::of(steps);
     match follow(&mut work) {
         Ok(found) => cx.charge(steps - work.steps_left()).map(|()| found),
-        Err(_) if steps < STEPS_MAX => Err(cx.out_of_memory()),
+        Err(Error::TooMuchWork) if steps < STEPS_MAX => Err(cx.out_of_memory()),
         Err(error) => cx.charge(steps).and(Err(Stop::error(error))),
     }
 }

@@ -3,6 +3,7 @@
 mod credentials;
 mod damage;
 mod databases;
+mod documents;
 mod drills;
 mod export;
 mod mock_s3;

@@ -40,7 +40,7 @@ use flotilla_types::{
     IdMap, Instant, LogIndex, NodeId, ReplicaId, ReplicaKey, Role, Term, planted_bug,
 };
 use leader::Leader;
-use ownership::Hold;
+use ownership::MigrationHold;
 use std::collections::VecDeque;
 use std::time::Duration;
 use waiting::WaitingRequests;
@@ -65,7 +65,7 @@ pub(crate) struct Replica {
     /// Entries that the apply thread has not finished: the last index and the bytes of each run.
     applying: VecDeque<(LogIndex, usize)>,
     ownership: Ownership,
-    hold: Hold,
+    hold: MigrationHold,
     /// Where its current rows are.
     row_prefix: RowPrefix,
     /// The number of the last log job with its records, or 0.
@@ -107,7 +107,7 @@ impl Replica {
             waiting: WaitingRequests::default(),
             history: History::default(),
             ownership: Ownership::default(),
-            hold: Hold::default(),
+            hold: MigrationHold::default(),
             slot_stats: SlotStats::default(),
             row_prefix: RowPrefix { under: key, generation: 1 },
             applying: VecDeque::new(),

@@ -39,7 +39,7 @@ const FULL_PAGES_MAX: u32 = 4;
 /// Lets requests for the moving slots wait in the lock queue. It only saves retries: the state
 /// machine checks the slots again.
 #[derive(Debug, Default)]
-pub(crate) struct Hold {
+pub(crate) struct MigrationHold {
     until: Instant,
     full_pages: u32,
     /// Of the last page that was counted.
@@ -48,7 +48,7 @@ pub(crate) struct Hold {
     failed_releases: u32,
 }
 
-impl Hold {
+impl MigrationHold {
     /// A release has arrived. Returns how long it may wait for locks.
     pub(crate) fn begin_release(&mut self, now: Instant) -> Duration {
         let time = HOLD_TIME * (1 << self.failed_releases.min(DOUBLINGS_MAX));
@@ -78,7 +78,7 @@ impl Hold {
         if is_full {
             self.full_pages += 1;
         } else if self.full_pages > 0 {
-            *self = Hold { failed_releases: self.failed_releases, ..Hold::default() };
+            *self = MigrationHold { failed_releases: self.failed_releases, ..MigrationHold::default() };
         }
         if self.full_pages >= FULL_PAGES_MAX {
             self.until = self.until.max(now + HOLD_TIME);
@@ -108,7 +108,7 @@ impl Replica {
         }
         let has_changed = before.slots != self.ownership.slots;
         if has_changed {
-            self.hold = Hold::default();
+            self.hold = MigrationHold::default();
             self.slot_stats = SlotStats::default();
         }
         has_changed
@@ -165,14 +165,11 @@ impl Serving<'_> {
         }
     }
 
-    /// Whether the request waits for a search, or for a migration.
     pub(crate) fn is_held(&self, waiting: &Waiting, cx: &Context) -> bool {
-        if let Some(searches) = &self.searches
-            && searches.hold.is_running()
-            && matches!(waiting, Waiting::Request(_, request) if searches.hold.delays(request))
-        {
-            return true;
-        }
+        self.is_held_by_search(waiting) || self.is_held_by_migration(waiting, cx)
+    }
+
+    fn is_held_by_migration(&self, waiting: &Waiting, cx: &Context) -> bool {
         if cx.now.instant >= self.hold.until {
             return false;
         }
@@ -301,7 +298,7 @@ mod tests {
 
     #[test]
     fn writes_wait_only_for_a_target_that_makes_progress() {
-        let mut hold = Hold::default();
+        let mut hold = MigrationHold::default();
         for second in 1..10 {
             let now = Instant::ZERO + Duration::from_secs(second);
             hold.note_page(second.min(6), true, now);

@@ -1,4 +1,4 @@
-//! The two rounds of a search, once they are confirmed and have passed the locks.
+//! The two rounds of a search, once they are confirmed and have passed the locks; its hold.
 
 use super::clients::Waiting;
 use super::kinds::{ReadRequest, ShardRequest};
@@ -12,6 +12,12 @@ use flotilla_search::limits::TIMEOUT_MAX;
 use std::time::Duration;
 
 impl Serving<'_> {
+    #[inline]
+    pub(super) fn is_held_by_search(&self, waiting: &Waiting) -> bool {
+        let Some(hold) = self.searches.as_ref().map(|searches| &searches.hold) else { return false };
+        hold.is_running() && matches!(waiting, Waiting::Request(_, request) if hold.delays(request))
+    }
+
     #[cold]
     pub(super) fn run_search_round(
         &mut self,

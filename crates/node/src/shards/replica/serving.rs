@@ -5,7 +5,7 @@ use crate::shards::databases::limiter::Limiter;
 use crate::shards::replica::applied::Applied;
 use crate::shards::replica::clients::Clients;
 use crate::shards::replica::kinds::{Query, ReadRequest};
-use crate::shards::replica::ownership::Hold;
+use crate::shards::replica::ownership::MigrationHold;
 use crate::shards::replica::waiting::WaitingRequests;
 use crate::shards::replica::waiting::locks::Locks;
 use crate::shards::replication::catch_up::CatchUp;
@@ -38,7 +38,7 @@ pub(super) struct Serving<'a> {
     /// Set while the replica leads.
     pub(super) expiry: Option<&'a Expiry>,
     pub(super) searches: Option<&'a mut Searches>,
-    pub(super) hold: &'a mut Hold,
+    pub(super) hold: &'a mut MigrationHold,
     pub(super) catch_up: Option<&'a mut CatchUp>,
     pub(super) limiters: &'a mut [Limiter],
     pub(super) clients: &'a mut Clients,

@@ -141,7 +141,7 @@ impl Shards {
         let is_read_only = replica.is_read_only();
         let clock = replica.applied().clock();
         let time = replica.time(cx);
-        let Some(Leader { expiry, .. }) = &mut replica.leader else { return };
+        let Some(Leader { expiry, searches, .. }) = &mut replica.leader else { return };
         expiry.is_finding = false;
         if let Ok(found) = &mut found {
             turn.effects.due_hashes.append(&mut found.hashes);
@@ -159,6 +159,11 @@ impl Shards {
                 }
                 // Reads need not wait for the rest of the search, or for locked keys.
                 Vec::new()
+            }
+            // Any entry advances the clock, so these keys can only wait if all of them do.
+            Ok(found) if found.keys.iter().all(|key| searches.hold.has_key(key)) => {
+                expiry.due = Some(Timestamp(0));
+                return;
             }
             _ if is_read_only => Vec::new(),
             Ok(_) if !has_room => Vec::new(),
@@ -211,8 +216,7 @@ impl Replica {
         let is_ready = self.group.serves_reads() && !self.receiver.is_installing();
         // A later block of a restore may extend a deadline.
         let is_suspended = cx.is_shutting_down || cx.is_paused() || self.is_restoring();
-        let is_held = self.leader.as_ref().is_some_and(|own| own.searches.hold.is_running());
-        self.key().group != GroupId::CONTROL && is_ready && !is_suspended && !is_held
+        self.key().group != GroupId::CONTROL && is_ready && !is_suspended
     }
 
     fn search_job(&self, clock: Timestamp) -> StoreJob {

@@ -178,14 +178,15 @@ impl Shards {
                 }
             }
             Arrival::Search(read) => {
-                if let Some(reply) =
-                    self.begin_search_read(group, waiter.to, read.search(), cx, turn)
-                {
-                    turn.answer(waiter.to, search::reply_of(reply));
-                } else if read.search().scope().is_some() {
-                    let replica = self.replicas.get_mut(&group).expect("it was found above");
-                    replica.clients.add_read(Waiting::Request(waiter, ShardRequest::Read(read)));
-                    self.reads.note_waiting(group);
+                match self.begin_search_read(group, waiter.to, read.search(), cx, turn) {
+                    search::Next::Reply(reply) => turn.answer(waiter.to, search::reply_of(reply)),
+                    search::Next::Round => {
+                        let replica = self.replicas.get_mut(&group).expect("it was found above");
+                        let round = Waiting::Request(waiter, ShardRequest::Read(read));
+                        replica.clients.add_read(round);
+                        self.reads.note_waiting(group);
+                    }
+                    search::Next::OnThread => {}
                 }
             }
             Arrival::Peek(read) => {

@@ -16,19 +16,18 @@ pub(super) const TIME: Duration = Duration::from_millis(100);
 pub(super) const ROUND_TRIPS: u32 = 8;
 /// A slow disk needs longer. So each hold that runs out doubles the time of the next one.
 const DOUBLINGS_MAX: u32 = 3;
-/// Each moment of a hold uses up the allowance of this many.
-const TIME_PER_HELD_TIME: u32 = 5;
+/// Holds take at most one part in so many of the time.
+const SHARE_DIVISOR: u32 = 5;
 const MEMBERS_MAX: usize = 64;
 
 /// Invariant: holds take a fifth of any period, plus the time of one usual and one longest hold.
 #[derive(Debug, Default)]
-pub(crate) struct Hold {
+pub(crate) struct SearchHold {
     /// The searches that share the running hold.
     members: BTreeMap<HoldId, Member>,
     began: Instant,
     until: Instant,
-    /// The earlier holds have used the allowance up to this time.
-    paid_at: Instant,
+    allowance_used_until: Instant,
     doublings: u32,
 }
 
@@ -39,7 +38,7 @@ struct Member {
     last_entry: Option<LogIndex>,
 }
 
-impl Hold {
+impl SearchHold {
     pub(crate) fn is_running(&self) -> bool {
         !self.members.is_empty()
     }
@@ -55,17 +54,17 @@ impl Hold {
         time: Duration,
         now: Instant,
     ) -> Result<(), Duration> {
-        let credit = TIME_PER_HELD_TIME * time;
+        let credit = SHARE_DIVISOR * time;
         // A search needs all its shards at once. So it returns when this one has time to spare.
-        let wait_for = |paid_at: Instant| paid_at.saturating_since(now).saturating_sub(credit / 2);
+        let wait_for = |allowance_used_until: Instant| allowance_used_until.saturating_since(now).saturating_sub(credit / 2);
         if !self.is_running() {
-            if self.paid_at > now + credit {
-                return Err(wait_for(self.paid_at));
+            if self.allowance_used_until > now + credit {
+                return Err(wait_for(self.allowance_used_until));
             }
             self.began = now;
             self.until = now + time * (1 << self.doublings);
         } else if now > self.began + time / 2 || self.members.len() == MEMBERS_MAX {
-            return Err(wait_for(self.paid_after(now)).max(time / 2));
+            return Err(wait_for(self.allowance_after(now)).max(time / 2));
         }
         self.members.entry(id).or_insert(Member { scope: scope.clone(), last_entry: None });
         Ok(())
@@ -91,9 +90,13 @@ impl Hold {
         }
     }
 
+    pub(crate) fn has_key(&self, key: &Key) -> bool {
+        self.members.values().any(|member| member.scope.has_key(key))
+    }
+
     /// Decisions have no keys, so they pass, and free their locks.
     pub(crate) fn delays(&self, request: &Request) -> bool {
-        let is_held = |key: &Key| self.members.values().any(|member| member.scope.has_key(key));
+        let is_held = |key: &Key| self.has_key(key);
         match request {
             Request::WriteShard(_, step) if let ShardWrite::Database(step) = &**step => {
                 step.evicted_keys().any(is_held)
@@ -117,12 +120,12 @@ impl Hold {
         Some(*member.last_entry.get_or_insert(last_index))
     }
 
-    fn paid_after(&self, end: Instant) -> Instant {
-        self.paid_at.max(self.began) + TIME_PER_HELD_TIME * end.saturating_since(self.began)
+    fn allowance_after(&self, end: Instant) -> Instant {
+        self.allowance_used_until.max(self.began) + SHARE_DIVISOR * end.saturating_since(self.began)
     }
 
     fn end(&mut self, now: Instant, stats: &mut NodeStats) {
-        self.paid_at = self.paid_after(now);
+        self.allowance_used_until = self.allowance_after(now);
         stats.search_holds += 1;
         stats.search_hold_micros += now.saturating_since(self.began).as_micros() as u64;
     }
@@ -150,7 +153,7 @@ mod tests {
         const RUN_MS: u64 = 100_000;
         // The searches leave after so many milliseconds. The last ones never do.
         for stay_ms in [1, 7, 60, RUN_MS] {
-            let mut hold = Hold::default();
+            let mut hold = SearchHold::default();
             let mut stats = NodeStats::default();
             let mut held_ms = 0;
             for ms in 0..RUN_MS {
@@ -168,7 +171,7 @@ mod tests {
 
     #[test]
     fn refusal_names_a_time_at_which_a_hold_is_allowed() {
-        let mut hold = Hold::default();
+        let mut hold = SearchHold::default();
         hold.join(HoldId(1), &scope(), TIME, at(0)).unwrap();
         hold.expire(at(300), &mut NodeStats::default());
         let wait = hold.join(HoldId(2), &scope(), TIME, at(300)).unwrap_err();
@@ -178,7 +181,7 @@ mod tests {
     #[test]
     fn only_writes_under_the_prefixes_wait_until_the_last_search_leaves() {
         let put = |name| Request::Write(Mutation::put(key(name), "value"));
-        let mut hold = Hold::default();
+        let mut hold = SearchHold::default();
         let mut stats = NodeStats::default();
         for id in [1, 2] {
             hold.join(HoldId(id), &scope(), TIME, at(id)).unwrap();
@@ -194,7 +197,7 @@ mod tests {
 
     #[test]
     fn view_waits_for_earlier_writes_but_not_for_later_entries() {
-        let mut hold = Hold::default();
+        let mut hold = SearchHold::default();
         hold.join(HoldId(1), &scope(), TIME, at(0)).unwrap();
         let mut entry = |unproposed: &[Key], last| {
             hold.entry_before_view(HoldId(1), unproposed.iter(), LogIndex(last)).unwrap().0

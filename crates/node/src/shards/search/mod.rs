@@ -15,14 +15,22 @@ use flotilla_protocol::transaction::ShardReply;
 use flotilla_search::Changes;
 use flotilla_state_machine::ShardView;
 use flotilla_types::{GroupId, Instant};
-use hold::Hold;
+use hold::SearchHold;
 use views::Views;
 
 /// Part of the state of a leader, so a search starts again after an election.
 #[derive(Debug, Default)]
 pub(crate) struct Searches {
     pub(crate) views: Views,
-    pub(crate) hold: Hold,
+    pub(crate) hold: SearchHold,
+}
+
+/// How a request of a search continues after its arrival.
+pub(super) enum Next {
+    Reply(SearchReply),
+    /// As a linearizable read.
+    Round,
+    OnThread,
 }
 
 pub(crate) fn reply_of(reply: SearchReply) -> Reply {
@@ -50,7 +58,6 @@ impl Replica {
 }
 
 impl Shards {
-    /// Returns the reply, unless the request continues as a linearizable read, or on a thread.
     pub(super) fn begin_search_read(
         &mut self,
         group: GroupId,
@@ -58,24 +65,28 @@ impl Shards {
         read: &SearchRead,
         cx: &Context,
         turn: &mut Turn,
-    ) -> Option<SearchReply> {
+    ) -> Next {
         let Some(searches) = self.replicas.get_mut(&group).and_then(Replica::searches) else {
-            return Some(SearchReply::InDoubt);
+            return Next::Reply(SearchReply::InDoubt);
         };
         match read {
             SearchRead::Open { scope, hold: Some(id), .. } => {
                 let time = cx.plus_round_trips(hold::TIME, hold::ROUND_TRIPS);
-                let wait = searches.hold.join(*id, scope, time, cx.now.instant).err()?;
-                Some(SearchReply::HoldLater { ms: wait.as_millis() as u32 + 1 })
+                match searches.hold.join(*id, scope, time, cx.now.instant) {
+                    Ok(()) => Next::Round,
+                    Err(wait) => {
+                        Next::Reply(SearchReply::HoldLater { ms: wait.as_millis() as u32 + 1 })
+                    }
+                }
             }
-            SearchRead::Open { hold: None, .. } | SearchRead::Check { .. } => None,
+            SearchRead::Open { hold: None, .. } | SearchRead::Check { .. } => Next::Round,
             SearchRead::Evaluate { view, task } => {
                 let Some(view) = searches.views.get(*view) else {
-                    return Some(SearchReply::InDoubt);
+                    return Next::Reply(SearchReply::InDoubt);
                 };
                 let job = SearchJob::new(to, view, task, Changes::default(), cx.config.fault);
                 turn.effects.scans.push(RangeJob::Search(job));
-                None
+                Next::OnThread
             }
             SearchRead::Close { hold, view } => {
                 if let Some(view) = view {
@@ -84,7 +95,7 @@ impl Shards {
                 if let Some(id) = hold {
                     self.leave_hold(group, *id, cx, turn);
                 }
-                Some(SearchReply::Closed)
+                Next::Reply(SearchReply::Closed)
             }
         }
     }

@@ -2,7 +2,7 @@
 
 use crate::shards::watch::history::{Budget, History};
 use flotilla_protocol::search::{Scope, ViewId};
-use flotilla_protocol::watch::{Filter, Position, Watched};
+use flotilla_protocol::watch::{KeyChange, Position, Watched};
 use flotilla_search::{Changes, Write};
 use flotilla_state_machine::ShardView;
 use flotilla_types::Instant;
@@ -67,17 +67,15 @@ impl Views {
 /// All changes in the scope. `None` if some may be missing.
 pub(crate) fn changes_after(after: Position, scope: &Scope, history: &History) -> Option<Changes> {
     let mut budget = Budget { bytes: CHANGE_BYTES_MAX, changes: CHANGES_MAX };
-    let mut writes = Vec::new();
-    for prefix in &scope.prefixes {
-        let filter = Filter { prefix: prefix.clone(), ..Filter::all(scope.database.into()) };
-        let read = history.read(scope.slots, after, &filter, true, &mut budget);
-        let Watched::Changes { changes, has_more: false, departure: None, .. } = read else {
-            return None;
-        };
-        for (_, change) in changes {
-            let value = (!change.kind.removes()).then_some((change.tag, change.value));
-            writes.push(Write { key: change.key, value });
-        }
-    }
-    Some(Changes { writes, clock: history.clock() })
+    let read = history.read_where(scope.slots, after, true, &mut budget, |recorded| {
+        scope.has_name(recorded.space, recorded.key).then_some(true)
+    });
+    let Watched::Changes { changes, has_more: false, departure: None, .. } = read else {
+        return None;
+    };
+    let write_of = |(_, change): (_, KeyChange)| {
+        let value = (!change.kind.removes()).then_some((change.tag, change.value));
+        Write { key: change.key, value }
+    };
+    Some(Changes { writes: changes.into_iter().map(write_of).collect(), clock: history.clock() })
 }

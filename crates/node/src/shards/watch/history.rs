@@ -2,7 +2,7 @@
 
 use flotilla_protocol::migration::Departure;
 use flotilla_protocol::watch::{Filter, Mark, Position, Watched};
-use flotilla_state_machine::apply::changes::ChangeRun;
+use flotilla_state_machine::apply::changes::{ChangeRun, RecordedChange};
 use flotilla_types::{Slot, Slots, Timestamp};
 use std::collections::VecDeque;
 
@@ -109,6 +109,22 @@ impl History {
         leads: bool,
         budget: &mut Budget,
     ) -> Watched {
+        self.read_where(slots, after, leads, budget, |recorded| {
+            let is_omitted = recorded.is_interim() && filter.is_of_copy();
+            (!is_omitted && filter.matches(recorded.space, recorded.key))
+                .then(|| filter.has_value(recorded.space, recorded.key))
+        })
+    }
+
+    /// `select` returns `None` to skip a change, or else whether its value is needed.
+    pub(crate) fn read_where(
+        &self,
+        slots: Slots,
+        after: Position,
+        leads: bool,
+        budget: &mut Budget,
+        select: impl Fn(&RecordedChange) -> Option<bool>,
+    ) -> Watched {
         if !(self.start..=self.end).contains(&after) {
             return if leads && after < self.start { Watched::Expired } else { Watched::Behind };
         }
@@ -135,12 +151,9 @@ impl History {
                 }
                 end = recorded.position;
                 budget.changes -= 1;
-                let is_omitted = recorded.is_interim() && filter.is_of_copy();
-                if !is_omitted
-                    && filter.matches(recorded.space, recorded.key)
+                if let Some(has_value) = select(&recorded)
                     && slots.contains(Slot::in_space(recorded.space, recorded.key))
                 {
-                    let has_value = filter.has_value(recorded.space, recorded.key);
                     let change = run.expand(&recorded, !has_value);
                     budget.bytes = budget.bytes.saturating_sub(change.bytes());
                     changes.push((end, change));
@@ -161,13 +174,15 @@ impl History {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::shards::search::views::changes_after;
+    use flotilla_protocol::search::Scope;
     use flotilla_protocol::transaction::{Part, ShardWrite};
     use flotilla_protocol::watch::Spaces;
     use flotilla_state_machine::{Applier, GroupApply, MutationBatch, ReplicaState};
     use flotilla_storage::store::SimulatedStore;
     use flotilla_types::{
         Edit, Entry, EntryKind, GroupId, Key, LogIndex, Membership, Mutation, Operation, Patch,
-        ReplicaId, ReplicaKey, Term, Transaction,
+        ReplicaId, ReplicaKey, Space, Term, Transaction,
     };
 
     /// The history of one transaction that writes the first value, and amends it to the others.
@@ -229,5 +244,17 @@ mod tests {
                 .advance_clock(clock, &[Mark { since: clock, clock, position: Position(number) }]);
         }
         assert_eq!(history.start, Position(1));
+    }
+
+    #[test]
+    fn search_looks_at_each_change_once_however_many_prefixes_it_has() {
+        let history = history_of(&["a", "b"].repeat(200));
+        let writes_under = |last: &'static str| {
+            let others = (0..63).map(|number| format!("{number:02}").into());
+            let prefixes = others.chain([last.into()]).collect();
+            let scope = Scope { slots: Slots::ALL, database: Space::DEFAULT, prefixes };
+            changes_after(history.start(), &scope, &history).map(|changes| changes.writes.len())
+        };
+        assert_eq!([writes_under("j"), writes_under("k")], [Some(0), Some(400)]);
     }
 }

@@ -1,4 +1,4 @@
-//! One client changes the hashes of an index, one atomic step after the other, while others search
+//! One client changes the hashes or documents of an index, one atomic step after the other, while others search
 //! them. So the states of the index are known, and each result must be that of one state between
 //! its request and its reply.
 
@@ -24,6 +24,7 @@ type State = BTreeMap<String, Hash>;
 struct Index {
     /// Also the prefix of its keys.
     name: String,
+    has_documents: bool,
     states: RefCell<Vec<State>>,
     /// No later search may see a state before this one.
     current: Cell<usize>,
@@ -47,12 +48,15 @@ pub(super) async fn step(client: &Client) {
         return;
     }
     let name = client.new_name("search") + "/";
-    let create = format!("FT.CREATE {name} PREFIX 1 {name} SCHEMA color TAG");
+    let has_documents = client.port.below(3) == 0;
+    let (kind, field) = if has_documents { ("JSON", "$.color AS color") } else { ("HASH", "color") };
+    let create = format!("FT.CREATE {name} ON {kind} PREFIX 1 {name} SCHEMA {field} TAG");
     if client.run(vec![words(&create)]).await.is_err() {
         return;
     }
     let index = Index {
         name,
+        has_documents,
         states: RefCell::new(vec![State::new()]),
         current: Cell::new(0),
         has_writer: Cell::new(true),
@@ -129,7 +133,11 @@ fn choose_step(client: &Client, index: &Index, number: u64, only_moves: bool) ->
         let text = number.to_string().repeat(1 + port.below(2) as usize * 200);
         let fields = [("color".to_owned(), color.to_owned()), ("text".to_owned(), text.clone())];
         state.insert(key.to_owned(), fields.into());
-        format!("HSET {key} color {color} text {text}")
+        if index.has_documents {
+            format!(r#"JSON.SET {key} $ {{"color":"{color}","text":"{text}"}}"#)
+        } else {
+            format!("HSET {key} color {color} text {text}")
+        }
     };
     let mut poll = None;
     let commands = match (state.remove(&key), if only_moves { 0 } else { port.below(8) }) {
@@ -146,8 +154,12 @@ fn choose_step(client: &Client, index: &Index, number: u64, only_moves: bool) ->
         (Some(mut hash), 5) => {
             hash.remove("color");
             state.insert(key.clone(), hash);
-            poll = Some(format!("HEXISTS {key} color"));
-            vec![format!("HPEXPIRE {key} {} FIELDS 1 color", 1 + port.below(60))]
+            if index.has_documents {
+                vec![format!("JSON.DEL {key} $.color")]
+            } else {
+                poll = Some(format!("HEXISTS {key} color"));
+                vec![format!("HPEXPIRE {key} {} FIELDS 1 color", 1 + port.below(60))]
+            }
         }
         (_, 6) => vec![set(&mut state, &key), set(&mut state, &other)],
         _ => vec![set(&mut state, &key)],
@@ -163,7 +175,8 @@ async fn search(client: &Client, index: &Index) {
         _ => ("-@color:{red}", &|hash| !is_red(hash)),
     };
     let first = index.current.get();
-    let command = words(&format!("FT.SEARCH {} {query} TIMEOUT 3000", index.name));
+    let content = if index.has_documents { " RETURN 4 color $.text AS text" } else { "" };
+    let command = words(&format!("FT.SEARCH {} {query} TIMEOUT 3000{content}", index.name));
     let Ok(replies) = client.run(vec![command]).await else { return };
     if is_expected(&replies[0]) {
         return;

@@ -6,7 +6,7 @@
 
 use super::rows::Rows;
 use super::{Progress, RETRY_FOR, SPOOL_ERROR, write_line};
-use crate::collection::{KeyReader, Page, item_of, type_of, write_whole};
+use crate::collection::{KeyReader, Page, item_of, collection_type_of, write_whole};
 use anyhow::Context;
 use flotilla_api::http::{Item, write_item_with};
 use flotilla_api::printable::describe_key;
@@ -104,7 +104,7 @@ async fn read_lines(
         return Ok((response.status == 404).then_some(lines));
     }
     let item = item_of(key, &response)?;
-    let Some(value_type) = type_of(&response) else {
+    let Some(value_type) = collection_type_of(&response) else {
         let mut line = Vec::new();
         write_whole(&mut line, item, &response);
         write_line(&mut lines, key.space(), &line).context(SPOOL_ERROR)?;

@@ -135,34 +135,37 @@ impl LockQueue {
 #[derive(Debug)]
 struct Span {
     spaces: Spaces,
-    bounds: KeyRange,
+    bounds: Vec<KeyRange>,
 }
 
 impl Span {
     fn has_key(&self, key: &Key) -> bool {
-        self.spaces.contains(key.space()) && self.bounds.contains(key.as_bytes())
+        self.spaces.contains(key.space())
+            && self.bounds.iter().any(|bounds| bounds.contains(key.as_bytes()))
     }
 
     fn ranges(&self) -> impl Iterator<Item = KeyRange> {
-        self.spaces.iter().map(|space| self.bounds.clone().in_space(space))
+        let in_space = |space| self.bounds.iter().map(move |one| one.clone().in_space(space));
+        self.spaces.iter().flat_map(in_space)
     }
 }
 
 fn range_of(waiting: &Waiting) -> Option<Span> {
     match waiting {
         Waiting::Scan { range, .. } => {
-            Some(Span { spaces: range.space.into(), bounds: range.clone() })
+            Some(Span { spaces: range.space.into(), bounds: vec![range.clone()] })
         }
         Waiting::Request(_, request) => match request.shard_read()? {
             ShardRead::Count(_) | ShardRead::Counts(_) => {
-                Some(Span { spaces: Spaces::Databases, bounds: KeyRange::default() })
+                Some(Span { spaces: Spaces::Databases, bounds: vec![KeyRange::default()] })
             }
             ShardRead::Search(read) => {
                 let scope = read.scope()?;
-                Some(Span { spaces: scope.database.into(), bounds: scope.bounds() })
+                let bounds = scope.prefixes.iter().map(|prefix| KeyRange::of_prefix(prefix));
+                Some(Span { spaces: scope.database.into(), bounds: bounds.collect() })
             }
             ShardRead::List(ListRequest { filter, after: None, .. }) => {
-                Some(Span { spaces: filter.spaces, bounds: filter.range() })
+                Some(Span { spaces: filter.spaces, bounds: vec![filter.range()] })
             }
             _ => None,
         },

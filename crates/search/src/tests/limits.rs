@@ -1,0 +1,54 @@
+//! No schema or query lets one document take unbounded time or memory.
+
+use super::{Index, words};
+use crate::Schema;
+
+const TOO_MUCH_WORK: &str = "exceeds the limit of 5000000 steps";
+
+fn repeat(count: usize, separator: &str, item: impl Fn(usize) -> String) -> String {
+    Vec::from_iter((0..count).map(item)).join(separator)
+}
+
+#[track_caller]
+fn assert_refused(index: &Index, query: &str, options: &str, cause: &str) {
+    let error = index.search(query, options).map(|results| results.total).unwrap_err();
+    assert!(error.contains(cause), "{error}");
+}
+
+#[test]
+fn values_that_a_schema_multiplies_are_counted() {
+    let document = format!("[[{}]]", repeat(25_000, ",", |_| "0".into()));
+    let schema = format!("SCHEMA $[{}] AS n NUMERIC", repeat(400, ",", |_| "0".into()));
+    assert_refused(&Index::of_documents(&schema, &[&document]), "*", "", TOO_MUCH_WORK);
+    assert_eq!(Index::of_documents("SCHEMA $[0] AS n NUMERIC", &[&document]).ranked("*", ""), "a");
+
+    let schema = format!("SCHEMA {}", repeat(400, " ", |n| format!("t AS t{n} TEXT")));
+    let index = Index::of_hashes(&schema, &[&format!("HSET a t {}", "x".repeat(100_000))]);
+    assert_refused(&index, "word", "", TOO_MUCH_WORK);
+}
+
+#[test]
+fn conditions_on_a_large_value_are_counted() {
+    let document = format!(r#"{{"t":"{}"}}"#, "word,".repeat(200_000));
+    let index = Index::of_documents("SCHEMA $.t AS text TEXT $.t AS tags TAG", &[document]);
+    for query in [
+        repeat(1_000, "|", |n| format!("x{n}")),
+        format!("\"{} x\"", repeat(1_000, " ", |_| "word".into())),
+        format!("@tags:{{{}}}", repeat(1_000, "|", |n| format!("x{n}*"))),
+    ] {
+        assert_refused(&index, &query, "", TOO_MUCH_WORK);
+    }
+    assert_eq!(index.ranked("word -x1 -x2 @tags:{x* | wo*}", "NOCONTENT"), "a");
+}
+
+#[test]
+fn paths_of_one_command_share_the_limit_of_regular_expressions() {
+    let path = |n| format!("$[?@=~'{n}']");
+    let schema = format!("ON JSON SCHEMA {}", repeat(9, " ", |n| path(n) + " TAG"));
+    let error = Schema::parse(&words(&schema)).unwrap_err().to_string();
+    assert!(error.contains("limit of 8 regular expressions"), "{error}");
+    let index = Index::of_documents("SCHEMA $[0] AS t TAG", &[r#"["1"]"#]);
+    let returned = |count| format!("RETURN {count} {}", repeat(count, " ", path));
+    assert_refused(&index, "*", &returned(9), "limit of 8 regular expressions");
+    assert_eq!(index.search("*", &returned(8)).unwrap().content(0), format!("{}=1", path(1)));
+}
