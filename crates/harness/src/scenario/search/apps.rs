@@ -10,7 +10,8 @@ use flotilla_local_cluster::cluster::Cluster;
 use flotilla_local_cluster::polling::wait_for;
 
 const SHARDS: [u32; 2] = [1, 6];
-const PROGRAMS: [(&str, &str); 3] = [
+const PROGRAMS: [(&str, &str); 4] = [
+    ("the guide", "search/guide.py"),
     ("LangGraph's store", "search/langgraph_store.py"),
     ("RedisVL's semantic cache", "search/redisvl_cache.py"),
     ("Redis OM", "search/redis_om_models.py"),
