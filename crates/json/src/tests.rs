@@ -165,7 +165,9 @@ proptest! {
         if let (Some(ours), Some(theirs)) = (ours, theirs) {
             prop_assert_eq!(ours.type_name() == "integer", theirs.is_i64() || theirs.is_u64());
             prop_assert!(ours.size().memory_bytes() <= memory_bytes_to_parse(text.as_bytes()));
-            prop_assert!(!theirs.is_string() || ours.to_text() == theirs.to_string());
+            if theirs.is_string() {
+                prop_assert_eq!(ours.to_text(), theirs.to_string());
+            }
         }
     }
 

@@ -291,7 +291,9 @@ impl<R: Rows> Run<'_, R> {
                         Output::Hits(all) => {
                             ranking.add(search.hit(key.clone(), head.version, &fields, all))
                         }
-                        Output::Statistics => scanned.statistics.count(&search.query.count_terms(&fields)),
+                        Output::Statistics => {
+                            scanned.statistics.count(&search.query.count_terms(&fields))
+                        }
                     }
                 }
             }

@@ -117,12 +117,22 @@ const EFFECT_TIME: Duration = Duration::from_secs(3);
 pub const SEEDS_MIN: usize = 100;
 
 /// Counts by fault and capability.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub struct Coverage {
     counts: [[u64; Capability::ALL.len()]; Fault::ALL.len()],
     until: [Moment; Fault::ALL.len()],
     /// Whether this run has used each capability, with or without a fault.
     used: [bool; Capability::ALL.len()],
+}
+
+impl Default for Coverage {
+    fn default() -> Coverage {
+        Coverage {
+            counts: [[0; Capability::ALL.len()]; Fault::ALL.len()],
+            until: Default::default(),
+            used: [false; Capability::ALL.len()],
+        }
+    }
 }
 
 impl Coverage {

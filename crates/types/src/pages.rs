@@ -130,4 +130,3 @@ fn sum_of_roots(head: &[u8]) -> Option<u64> {
     // No disk is that large, and sums cannot overflow.
     (sum < 1 << 48).then_some(sum)
 }
-

@@ -55,7 +55,10 @@ fn run(definition: &[u8], search: &[u8], tag: Tag, value: &[u8]) {
         Answer::Scanned(scanned) => scanned.statistics,
         _ => Statistics::default(),
     };
-    answer_to(Step::Scan(Scan { output: flotilla_search::Output::Hits(statistics), ..Scan::default() }));
+    answer_to(Step::Scan(Scan {
+        output: flotilla_search::Output::Hits(statistics),
+        ..Scan::default()
+    }));
     answer_to(Step::Load(vec![key]));
 }
 

@@ -16,9 +16,7 @@ use flotilla_executor::{purge, read_with};
 use flotilla_gateway::requests;
 use flotilla_gateway::requests::{Found, Row};
 use flotilla_protocol::request::{Failure, FailureReason};
-use flotilla_types::{
-    Condition, FieldTimes, Key, KeyHead, Permit, Stored, Tag, Timestamp, ValueType,
-};
+use flotilla_types::{Condition, FieldTimes, Key, KeyHead, Permit, Stored, Tag, Timestamp};
 use hyper::StatusCode;
 use tokio::time::{Instant, timeout_at};
 

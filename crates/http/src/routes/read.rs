@@ -56,7 +56,11 @@ pub(super) fn response(found: Found, condition: &Condition) -> Response {
                 } else {
                     (None, "application/octet-stream")
                 };
-                Response { headers, value_type, ..Response::new(StatusCode::OK, content_type, value) }
+                Response {
+                    headers,
+                    value_type,
+                    ..Response::new(StatusCode::OK, content_type, value)
+                }
             } else if if_match.holds(Some(version)) {
                 Response::empty(StatusCode::NOT_MODIFIED)
             } else {

@@ -7,8 +7,8 @@ mod results;
 mod steps;
 
 use crate::{
-    Answer, Changes, Content, Hit, Listing, Output, Rows, Scan, Scanned, Schema, Search, Statistics, Step,
-    Task,
+    Answer, Changes, Content, Hit, Listing, Output, Rows, Scan, Scanned, Schema, Search,
+    Statistics, Step, Task,
 };
 use bytes::Bytes;
 use flotilla_api::redis::Value;

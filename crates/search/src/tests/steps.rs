@@ -111,7 +111,7 @@ fn each_step_reads_a_bounded_part_and_each_key_once() {
     let document = format!(r#"{{"t":"x","pad":"{}"}}"#, "x".repeat(200_000));
     let mut index = Index::of_documents("SCHEMA $.t AS t TAG", &vec![document; 26]);
     let matches = |index: &Index, query: &str| {
-        let steps = index.scan(&[query.to_owned().into()], None).unwrap();
+        let steps = index.scan(&[query.to_owned().into()], crate::Output::Statistics).unwrap();
         Vec::from_iter(steps.iter().map(|step| step.matches))
     };
     assert_eq!(matches(&index, "*"), [6, 6, 6, 6, 2]);

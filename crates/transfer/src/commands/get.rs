@@ -1,6 +1,6 @@
 //! `flotilla get`: prints the bytes of a value, or the items of a collection.
 
-use crate::collection::{KeyReader, Page, item_of, collection_type_of, write_whole};
+use crate::collection::{KeyReader, Page, collection_type_of, item_of, write_whole};
 use anyhow::anyhow;
 use clap::Args;
 use flotilla_api::ErrorCode;

@@ -136,7 +136,8 @@ mod tests {
     use std::collections::BTreeSet;
 
     /// Their replies describe the storage or are random, or Valkey lacks them.
-    const SKIPPED: &[&str] = &["object", "memory", "randomkey", "xrestore", "hpurge", "json.", "ft."];
+    const SKIPPED: &[&str] =
+        &["object", "memory", "randomkey", "xrestore", "hpurge", "json.", "ft."];
 
     #[test]
     fn rules_cover_all_commands_on_data() {

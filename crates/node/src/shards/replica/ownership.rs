@@ -78,7 +78,8 @@ impl MigrationHold {
         if is_full {
             self.full_pages += 1;
         } else if self.full_pages > 0 {
-            *self = MigrationHold { failed_releases: self.failed_releases, ..MigrationHold::default() };
+            *self =
+                MigrationHold { failed_releases: self.failed_releases, ..MigrationHold::default() };
         }
         if self.full_pages >= FULL_PAGES_MAX {
             self.until = self.until.max(now + HOLD_TIME);

@@ -14,7 +14,9 @@ use std::time::Duration;
 impl Serving<'_> {
     #[inline]
     pub(super) fn is_held_by_search(&self, waiting: &Waiting) -> bool {
-        let Some(hold) = self.searches.as_ref().map(|searches| &searches.hold) else { return false };
+        let Some(hold) = self.searches.as_ref().map(|searches| &searches.hold) else {
+            return false;
+        };
         hold.is_running() && matches!(waiting, Waiting::Request(_, request) if hold.delays(request))
     }
 

@@ -56,7 +56,9 @@ impl SearchHold {
     ) -> Result<(), Duration> {
         let credit = SHARE_DIVISOR * time;
         // A search needs all its shards at once. So it returns when this one has time to spare.
-        let wait_for = |allowance_used_until: Instant| allowance_used_until.saturating_since(now).saturating_sub(credit / 2);
+        let wait_for = |allowance_used_until: Instant| {
+            allowance_used_until.saturating_since(now).saturating_sub(credit / 2)
+        };
         if !self.is_running() {
             if self.allowance_used_until > now + credit {
                 return Err(wait_for(self.allowance_used_until));

@@ -49,7 +49,8 @@ pub(super) async fn step(client: &Client) {
     }
     let name = client.new_name("search") + "/";
     let has_documents = client.port.below(3) == 0;
-    let (kind, field) = if has_documents { ("JSON", "$.color AS color") } else { ("HASH", "color") };
+    let (kind, field) =
+        if has_documents { ("JSON", "$.color AS color") } else { ("HASH", "color") };
     let create = format!("FT.CREATE {name} ON {kind} PREFIX 1 {name} SCHEMA {field} TAG");
     if client.run(vec![words(&create)]).await.is_err() {
         return;

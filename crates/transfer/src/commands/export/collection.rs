@@ -6,7 +6,7 @@
 
 use super::rows::Rows;
 use super::{Progress, RETRY_FOR, SPOOL_ERROR, write_line};
-use crate::collection::{KeyReader, Page, item_of, collection_type_of, write_whole};
+use crate::collection::{KeyReader, Page, collection_type_of, item_of, write_whole};
 use anyhow::Context;
 use flotilla_api::http::{Item, write_item_with};
 use flotilla_api::printable::describe_key;
