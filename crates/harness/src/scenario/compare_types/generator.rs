@@ -3,6 +3,7 @@
 
 use crate::redis_client::RedisClient;
 use anyhow::{Context, ensure};
+use flotilla_api::redis::Value;
 use flotilla_client::{Connection, encode_command};
 use flotilla_local_cluster::polling::poll;
 use flotilla_types::Rng;
@@ -186,10 +187,7 @@ impl Cycle {
                 connection.send(&buffer).await?;
                 for _ in 0..request.commands * self.depth {
                     let reply = connection.read_redis_reply().await?;
-                    // The reply to `EXEC` can contain errors.
-                    let has_error = reply[0] == b'-'
-                        || (request.commands > 1 && reply.windows(2).any(|pair| pair == b"\n-"));
-                    ensure!(!has_error, "{}", reply.escape_ascii());
+                    ensure!(!has_error(reply), "{}", reply.escape_ascii());
                     tally.null_replies += usize::from(matches!(reply, b"$-1\r\n" | b"*-1\r\n"));
                 }
                 if !request.wait.is_empty() {
@@ -211,9 +209,27 @@ impl Cycle {
     }
 }
 
+/// The reply to `EXEC` can contain errors. A random value can look like one.
+fn has_error(reply: &[u8]) -> bool {
+    fn is_error(value: &Value) -> bool {
+        match value {
+            Value::Array(values) => values.iter().any(is_error),
+            value => matches!(value, Value::Error(_)),
+        }
+    }
+    let may_have_one = reply[0] == b'*' && reply.windows(2).any(|pair| pair == b"\n-");
+    reply[0] == b'-' || (may_have_one && Value::parse(reply).is_ok_and(|value| is_error(&value)))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn value_that_begins_with_a_minus_is_no_error() {
+        assert!(!has_error(b"$2\r\n-1\r\n") && !has_error(b"*1\r\n$2\r\n-1\r\n"));
+        assert!(has_error(b"-ERR no\r\n") && has_error(b"*2\r\n:1\r\n-ERR no\r\n"));
+    }
 
     #[test]
     fn item_replaces_the_previous_one_in_all_commands() {
