@@ -35,6 +35,7 @@ const CLIENTS_OF_A_NODE: &[&str] = &["gateway", "feed", "executor", "redis"];
 /// maps, whose order nothing depends on.
 const EXCEPTIONS: &[&str] = &[
     "crates/commands/src/golden.rs",
+    "crates/json/src/tests.rs",
     "crates/lua/src/tests/limits.rs",
     "crates/state-machine/src/apply/overlay.rs",
     "crates/storage/src/disk/file_disk.rs",

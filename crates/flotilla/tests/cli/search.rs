@@ -50,6 +50,8 @@ fn search_finds_the_keys_of_all_shards_through_any_node_and_after_kills() {
     for node in 0..3 {
         assert_eq!(ask(&mut connect(&cluster, node), search), found);
     }
+    let with_sort_key = "FT.SEARCH docs * SORTBY n DESC WITHSORTKEYS NOCONTENT LIMIT 0 1";
+    assert_eq!(ask(&mut redis, with_sort_key), "100 doc:moved99 #99");
     assert!(ask(&mut redis, "FT.INFO docs").contains("num_docs 100 hash_indexing_failures 1"));
 
     cluster.kill_all();

@@ -1,4 +1,5 @@
-//! A recorded node, backup and export with JSON documents and an index, and their refusal at earlier levels.
+//! A recorded node, backup and export with JSON documents and an index, and their refusal at
+//! earlier levels.
 
 use super::collections::start_with;
 use super::{RELEASE_06, current_binary};

@@ -453,8 +453,9 @@ fn usage(field: &Field, example: &str) -> String {
     format!("@{}:{example} for this {} field", shown(&field.name), field.kind.name())
 }
 
+/// Clients look for the first five words.
 fn needs_option(option: &str, subject: &str) -> Error {
-    Error::new(format!("a search for {subject} needs a field with `{option}`"))
+    Error::new(format!("Use `{option}` in field creation to search for {subject}"))
 }
 
 fn wildcards_unsupported() -> Error {

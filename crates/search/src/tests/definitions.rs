@@ -81,7 +81,7 @@ fn refused_search_names_the_cause() {
         ("@n:[1 x]", "", "near 'x]': expected a number"),
         ("@n:[nan 1]", "", "expected a number"),
         ("@t:{}", "", "expected a tag"),
-        ("@t:{\"\"}", "", "INDEXEMPTY"),
+        ("@t:{\"\"}", "", "Use `INDEXEMPTY` in field creation"),
         ("ismissing(@t)", "", "INDEXMISSING"),
         ("@g:[1 91 1 km]", "", "invalid place"),
         ("@g:[1 2 -1 km]", "", "negative"),

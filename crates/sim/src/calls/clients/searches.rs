@@ -1,6 +1,6 @@
-//! One client changes the hashes or documents of an index, one atomic step after the other, while others search
-//! them. So the states of the index are known, and each result must be that of one state between
-//! its request and its reply.
+//! One client changes the hashes or documents of an index, one atomic step after the other, while
+//! others search them. So the states of the index are known, and each result must be that of one
+//! state between its request and its reply.
 
 use super::{Client, words};
 use crate::calls::SEARCHES;
