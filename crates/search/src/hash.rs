@@ -52,8 +52,8 @@ pub(crate) fn read<E>(
     let pages = Pages::of(tag, head);
     let mut hash = Hash { fields: Vec::new(), first_deadline: None };
     let mut wanted = Vec::new();
-    for (position, root) in roots.into_iter().enumerate().rev() {
-        // The second tree has the fields with a deadline.
+    // The second tree has the fields with a deadline. The third is only an index of the second.
+    for (position, root) in roots.into_iter().enumerate().take(2).rev() {
         let has_deadlines = position == 1;
         let name_start = match (has_deadlines, pages) {
             (true, _) => DEADLINE_BYTES,
