@@ -101,6 +101,10 @@ fn invalid_paths_are_refused() {
     for path in ["", "$.", "$..", "$[", "$[]", "$[a]", "$['a", "$[::0]", "a b", "$[?(@ =~ '(')]"] {
         assert!(matches!(select(path, "1"), Err(Error::PathSyntax { .. })), "{path}");
     }
+    for operator in ["+", "*", "/", "%", " - "] {
+        let path = format!("$[?(@.n{operator}2 > 1)]");
+        assert!(matches!(select(&path, "1"), Err(Error::PathSyntax { .. })), "{path}");
+    }
 }
 
 #[test]

@@ -18,8 +18,8 @@ commands! {
             "Returns the help of commands", Parse(docs);
         "command|getkeys", -3, NONE, [VERBOSE], "command [arg...]",
             "Returns the keys of a command", Parse(keys);
-        "command|list", -2, NONE, [VERBOSE, LISTS_FEATURES], "[FILTERBY PATTERN|ACLCAT|MODULE value]",
-            "Returns the names of commands", Parse(list);
+        "command|list", -2, NONE, [VERBOSE, LISTS_FEATURES],
+            "[FILTERBY PATTERN|ACLCAT|MODULE value]", "Returns the names of commands", Parse(list);
         "command|help", 2, NONE, [HELP, VERBOSE], "",
             "Lists the subcommands", Parse(help);
     }

@@ -143,9 +143,10 @@ fn condition_problem() -> Problem {
 
 fn refusal_problem(refusal: WriteRefusal) -> Problem {
     match refusal {
-        WriteRefusal::WrongType => {
-            Problem::new(ErrorCode::WrongType, "the key is a collection, not a string")
-        }
+        WriteRefusal::WrongType => Problem::new(
+            ErrorCode::WrongType,
+            "the key is a collection or a document, not a string",
+        ),
         WriteRefusal::NotAnInteger => {
             Problem::new(ErrorCode::NotAnInteger, "the value is not a 64-bit decimal integer")
         }

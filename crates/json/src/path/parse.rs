@@ -6,8 +6,8 @@ use crate::{Error, PATH_BYTES_MAX, PATH_NESTING_MAX, PATTERNS_MAX, Value};
 
 /// A name without quotes ends at one of these, or at white space.
 const NAME_ENDS: &str = ".[]()'\"*,";
-/// In a filter, it also ends at an operator.
-const OPERATORS: &str = "=!<>&|";
+/// In a filter, it also ends at an operator. So arithmetic is an error, and not part of a name.
+const OPERATORS: &str = "=!<>&|+/%";
 
 /// Each operator comes before those that are its prefixes.
 const COMPARISONS: [(&str, Comparison); 6] = [

@@ -4,7 +4,7 @@ use super::document::{
     Document, copy, outermost, parse_argument, pay_for_copy, store, stored_text,
 };
 use super::{Target, unsupported};
-use crate::arguments::{Arguments, is, syntax_error, wrong_arity};
+use crate::arguments::{Arguments, is, shown, syntax_error, wrong_arity};
 use crate::{Context, Stop};
 use bytes::Bytes;
 use flotilla_api::redis::Value;
@@ -41,11 +41,15 @@ pub(super) fn set_many(cx: &mut Context, arguments: &Arguments) -> Result<Value,
     for [key, _, _] in triples {
         stored_text(cx, &arguments.key_of(key)?)?;
     }
-    let mut has_set_all = true;
     for words in triples {
-        has_set_all &= cx.step(|cx| put(cx, arguments, words, Mode::Set))?;
+        if !cx.step(|cx| put(cx, arguments, words, Mode::Set))? {
+            let [key, path] = [&words[0], &words[1]].map(|word| shown(word));
+            return Err(Stop::error(format_args!(
+                "the parent of '{path}' in '{key}' is no object, so nothing was set"
+            )));
+        }
     }
-    Ok(ok_or_null(has_set_all))
+    Ok(Value::OK)
 }
 
 pub(super) fn merge(cx: &mut Context, arguments: &Arguments) -> Result<Value, Stop> {
