@@ -7,6 +7,12 @@ use bytes::Bytes;
 /// The memory of a word besides its bytes.
 const WORD_BYTES: usize = 4;
 
+/// A search holds its words in parsed form, and as copies in each of its steps in flight.
+const MEMORY_PER_WORD: usize = 300;
+const MEMORY_PER_COPIED_BYTE: usize = 12;
+/// A path such as `$.a.a.a` is the worst case.
+const MEMORY_PER_PARSED_BYTE: usize = 52;
+
 /// Each function names the option in its error.
 pub(crate) struct Arguments<'a>(&'a [Bytes]);
 
@@ -19,13 +25,20 @@ impl<'a> Arguments<'a> {
         self.0.iter().map(|word| WORD_BYTES + word.len()).sum()
     }
 
+    /// The most memory of these words during a search, if `unparsed_bytes` of them are only copied.
+    pub(crate) fn memory_bytes(&self, unparsed_bytes: usize) -> usize {
+        let bytes: usize = self.0.iter().map(Bytes::len).sum();
+        self.0.len() * MEMORY_PER_WORD
+            + bytes * MEMORY_PER_COPIED_BYTE
+            + (bytes - unparsed_bytes) * MEMORY_PER_PARSED_BYTE
+    }
+
     pub(crate) fn rest(&self) -> &'a [Bytes] {
         self.0
     }
 
-    /// The next word in upper case.
-    pub(crate) fn keyword(&mut self) -> Option<String> {
-        self.0.split_off_first().map(|word| keyword(word))
+    pub(crate) fn next(&mut self) -> Option<&'a Bytes> {
+        self.0.split_off_first()
     }
 
     /// Skips the next word if it is this keyword.
@@ -38,7 +51,7 @@ impl<'a> Arguments<'a> {
     }
 
     pub(crate) fn value(&mut self, option: &str) -> Result<&'a Bytes, Error> {
-        self.0.split_off_first().ok_or_else(|| Error::new(format!("{option} lacks an argument")))
+        self.next().ok_or_else(|| Error::new(format!("{option} lacks an argument")))
     }
 
     pub(crate) fn count(&mut self, option: &str) -> Result<usize, Error> {
@@ -48,7 +61,9 @@ impl<'a> Arguments<'a> {
 
     /// A count, and so many words.
     pub(crate) fn list(&mut self, option: &str) -> Result<&'a [Bytes], Error> {
-        let count = self.count(option)?;
+        let word = self.value(option)?;
+        let count = parse_count(word)
+            .ok_or_else(|| invalid(option, word, "the number of words that follow"))?;
         self.0.split_off(..count).ok_or_else(|| {
             Error::new(format!("{option} announces {count} arguments, but fewer follow"))
         })

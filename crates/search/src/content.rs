@@ -50,22 +50,24 @@ impl Returned {
     pub(crate) fn parse(words: &[Bytes], schema: &Schema, query: &Query) -> Result<Self, Error> {
         let mut arguments = Arguments::new(words);
         let mut listed: Vec<(Bytes, Source)> = Vec::new();
-        while !arguments.rest().is_empty() {
-            let word = arguments.value("RETURN")?;
+        let mut count = 0;
+        while let Some(word) = arguments.next() {
             let name = if arguments.skip("AS") { arguments.value("AS")? } else { word };
+            count += 1;
+            if count > FIELDS_MAX {
+                return Err(Error::over_limit("RETURN", FIELDS_MAX, "fields"));
+            }
+            if listed.iter().any(|(other, _)| other == name) {
+                continue;
+            }
             let source = match Column::named(word, schema, query) {
                 Some(column) => Source::Column(column),
                 // Clients also list names that no document has.
                 None if schema.value_type == ValueType::Json && !word.starts_with(b"$") => continue,
                 None => Source::Other(Location::parse(word, schema.value_type)?),
             };
-            if listed.len() == FIELDS_MAX {
-                return Err(Error::over_limit("RETURN", FIELDS_MAX, "fields"));
-            }
-            if listed.iter().all(|(other, _)| other != name) {
-                listed.push((name.clone(), source));
-                Location::check_patterns(listed.iter().filter_map(|(_, own)| own.location()))?;
-            }
+            listed.push((name.clone(), source));
+            Location::check_patterns(listed.iter().filter_map(|(_, own)| own.location()))?;
         }
         Ok(if words.is_empty() { Returned::Nothing } else { Returned::Listed(listed) })
     }

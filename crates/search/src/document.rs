@@ -90,6 +90,10 @@ impl Document {
         self.pay(1 + count / COMPARISONS_PER_STEP)
     }
 
+    pub(crate) fn has_failed(&self) -> bool {
+        self.failure.borrow().is_some()
+    }
+
     fn attempt<T>(
         &self,
         work: impl FnOnce(&mut Work) -> Result<T, flotilla_json::Error>,

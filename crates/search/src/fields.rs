@@ -4,7 +4,7 @@ use crate::arguments::parse_number;
 use crate::document::{Document, Found};
 use crate::place::Place;
 use crate::text::{Words, lower_case};
-use crate::{Kind, Schema, SortValue, VectorFormat};
+use crate::{Field, Kind, Schema, SortValue, VectorFormat};
 use flotilla_json::Value;
 use std::borrow::Cow;
 use std::cell::OnceCell;
@@ -41,9 +41,10 @@ impl<'a> Fields<'a> {
         self.document
     }
 
-    /// Whether all values fit their fields. Otherwise the document is not in the index.
-    pub(crate) fn are_valid(&self) -> bool {
-        (0..self.values.len()).all(|field| self.values(field).is_some())
+    /// A field whose value does not fit. Such a document is not in the index.
+    pub(crate) fn first_invalid(&self) -> Option<&'a Field> {
+        let position = (0..self.values.len()).find(|field| self.values(*field).is_none())?;
+        Some(&self.schema.fields[position])
     }
 
     pub(crate) fn is_missing(&self, field: usize) -> bool {

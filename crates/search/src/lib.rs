@@ -40,5 +40,7 @@ pub use ranking::{Hit, Ranking, SortValue};
 pub use request::Search;
 pub use schema::{Field, Kind, Schema};
 pub use score::Statistics;
-pub use task::{Answer, Changes, Listing, Output, Rows, Scan, Scanned, Step, Task, Write};
+pub use task::{
+    Answer, Changes, Listing, Output, Rejection, Rows, Scan, Scanned, Step, Task, Write,
+};
 pub use vector::{Metric, Precision, VectorFormat};

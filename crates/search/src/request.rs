@@ -31,6 +31,8 @@ pub struct Search<'a> {
     pub timeout: Duration,
     pub shows_scores: bool,
     pub shows_sort_keys: bool,
+    /// The most that it takes until its reply, without its schema and its results.
+    pub memory_bytes: usize,
     pub(crate) schema: &'a Schema,
     pub(crate) query: Query,
     pub(crate) returned: Returned,
@@ -82,7 +84,11 @@ impl<'a> Search<'a> {
             Some(words) => Returned::parse(words, schema, &query)?,
             None => Returned::All,
         };
+        // A word is kept with its stem, and each number of a vector with 64 bits.
+        let memory_bytes = Arguments::new(words).memory_bytes(options.settings.parameter_bytes())
+            + 3 * query.expanded_bytes;
         Ok(Search {
+            memory_bytes,
             timeout: options.timeout.unwrap_or(TIMEOUT_DEFAULT),
             shows_scores: options.shows_scores,
             shows_sort_keys: options.shows_sort_keys,
@@ -156,13 +162,14 @@ fn sort_column(word: &[u8], schema: &Schema, query: &Query) -> Result<Column, Er
 impl<'a> Options<'a> {
     fn parse(mut arguments: Arguments<'a>) -> Result<Options<'a>, Error> {
         let mut options = Options::default();
-        while let Some(option) = arguments.keyword() {
-            options.parse_option(&option, &mut arguments)?;
+        while let Some(word) = arguments.next() {
+            options.parse_option(word, &mut arguments)?;
         }
         Ok(options)
     }
 
-    fn parse_option(&mut self, option: &str, arguments: &mut Arguments<'a>) -> Result<(), Error> {
+    fn parse_option(&mut self, word: &[u8], arguments: &mut Arguments<'a>) -> Result<(), Error> {
+        let option = &*keyword(word);
         match option {
             "NOCONTENT" => self.omits_content = true,
             "VERBATIM" => self.settings.is_verbatim = true,
@@ -201,14 +208,16 @@ impl<'a> Options<'a> {
             }
             "DIALECT" => match arguments.count(option)? {
                 2 => {}
-                other => return Err(Error::unsupported(format!("DIALECT {other} (only 2)"))),
+                _ => return Err(Error::unsupported("a DIALECT other than 2")),
             },
             "FILTER" | "GEOFILTER" | "INKEYS" | "INFIELDS" | "SLOP" | "INORDER" | "NOSTOPWORDS"
             | "HIGHLIGHT" | "SUMMARIZE" | "EXPANDER" | "EXPLAINSCORE" | "PAYLOAD"
             | "WITHPAYLOADS" | "FORMAT" => {
                 return Err(Error::unsupported(format!("{option} of FT.SEARCH")));
             }
-            _ => return Err(Error::new(format!("Unknown argument `{option}` of FT.SEARCH"))),
+            _ => {
+                return Err(Error::new(format!("Unknown argument `{}` of FT.SEARCH", shown(word))));
+            }
         }
         Ok(())
     }

@@ -24,6 +24,8 @@ pub struct Schema {
     pub score: f64,
     /// The options that only save space in Redis. They have no effect.
     pub hints: Vec<String>,
+    /// The most that it takes during a search.
+    pub memory_bytes: usize,
     pub(crate) score_field: Option<Location>,
     pub(crate) stopwords: Stopwords,
 }
@@ -74,7 +76,8 @@ impl Schema {
                 return Err(Error::over_limit("the schema", FIELDS_MAX, "fields"));
             }
             schema.fields.push(field);
-            Location::check_patterns(schema.fields.iter().map(|field| &field.location))?;
+            let locations = schema.fields.iter().map(|field| &field.location);
+            Location::check_patterns(locations.chain(&schema.score_field))?;
         }
         if schema.fields.is_empty() {
             return Err(Error::new("SCHEMA needs at least one field"));
@@ -114,12 +117,14 @@ impl Schema {
             fields: Vec::new(),
             score: 1.0,
             hints: Vec::new(),
+            memory_bytes: arguments.memory_bytes(0),
             score_field: None,
             stopwords: Stopwords::English,
         };
         let mut score_field = None;
         loop {
-            let option = arguments.keyword().ok_or_else(|| Error::new("SCHEMA is missing"))?;
+            let word = arguments.next().ok_or_else(|| Error::new("SCHEMA is missing"))?;
+            let option = keyword(word);
             match option.as_str() {
                 "SCHEMA" => break,
                 "ON" => schema.value_type = parse_value_type(arguments.value("ON")?)?,
@@ -137,7 +142,10 @@ impl Schema {
                 }
                 "FILTER" | "LANGUAGE_FIELD" | "PAYLOAD_FIELD" | "TEMPORARY" | "SKIPINITIALSCAN"
                 | "INDEXALL" => return Err(Error::unsupported(format!("{option} of FT.CREATE"))),
-                _ => return Err(Error::new(format!("Unknown argument `{option}` before SCHEMA"))),
+                _ => {
+                    let word = shown(word);
+                    return Err(Error::new(format!("Unknown argument `{word}` before SCHEMA")));
+                }
             }
         }
         if schema.prefixes.is_empty() {
@@ -243,8 +251,8 @@ impl Kind {
     }
 
     fn parse(arguments: &mut Arguments, value_type: ValueType) -> Result<Kind, Error> {
-        let word = arguments.keyword().unwrap_or_default();
-        Ok(match word.as_str() {
+        let word = arguments.next().map_or(&b""[..], |word| word);
+        Ok(match keyword(word).as_str() {
             "TAG" => {
                 let separator = (value_type == ValueType::Hash).then_some(b',');
                 Kind::Tag { separator, is_case_sensitive: false }
@@ -256,7 +264,7 @@ impl Kind {
             "GEOSHAPE" => return Err(Error::unsupported("GEOSHAPE")),
             _ => {
                 let expected = "TAG, NUMERIC, TEXT, GEO or VECTOR";
-                return Err(invalid("field type", word.as_bytes(), expected));
+                return Err(invalid("field type", word, expected));
             }
         })
     }

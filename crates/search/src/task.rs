@@ -131,10 +131,18 @@ pub struct Scanned {
     pub matches: u64,
     /// Documents that meet the conditions, but do not fit the schema.
     pub rejected: u64,
+    /// One of them.
+    pub rejection: Option<Rejection>,
     pub statistics: Statistics,
     pub hits: Vec<Hit>,
     /// The next step begins after this key. `None` after the last step.
     pub stopped_at: Option<Key>,
+}
+
+#[derive(Clone, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
+pub struct Rejection {
+    pub key: Key,
+    pub cause: String,
 }
 
 /// Why a step ends early.
@@ -278,7 +286,10 @@ impl<R: Rows> Run<'_, R> {
             let fields = Fields::new(search.schema, &document);
             match search.query.judge(&fields) {
                 Verdict::Mismatch => {}
-                Verdict::Rejected => scanned.rejected += 1,
+                Verdict::Rejected => {
+                    scanned.rejected += 1;
+                    scanned.rejection.get_or_insert_with(|| rejection(&key, &fields));
+                }
                 Verdict::Match if head.is_expired(scan.checked_until) => {
                     return Ok(Answer::Conflict);
                 }
@@ -368,7 +379,8 @@ impl<R: Rows> Run<'_, R> {
         }
         if bytes > HASH_BYTES_MAX {
             let subject = format!("the hash {} under the index's prefix", name());
-            return Err(Error::over_limit(subject, HASH_BYTES_MAX, "bytes").into());
+            let error = Error::over_limit(subject, HASH_BYTES_MAX, "bytes");
+            return Err(Error::new(format!("{error}: give the index a PREFIX without it")).into());
         }
         let load = |wanted: &WantedPage| {
             let page = match self.task.pages.get(&wanted.key) {
@@ -383,4 +395,10 @@ impl<R: Rows> Run<'_, R> {
             ReadHash::Invalid => Err(invalid()),
         }
     }
+}
+
+fn rejection(key: &Key, fields: &Fields) -> Rejection {
+    let field = fields.first_invalid().expect("the document is rejected");
+    let (kind, name) = (field.kind.name(), shown(&field.name));
+    Rejection { key: key.clone(), cause: format!("a value does not fit the {kind} field `{name}`") }
 }

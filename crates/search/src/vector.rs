@@ -48,7 +48,7 @@ impl VectorFormat {
         let mut dimensions = None;
         let mut metric = None;
         let mut tuning = Vec::new();
-        while let Some(name) = attributes.keyword() {
+        while let Some(name) = attributes.next().map(|word| keyword(word)) {
             let value = attributes.value(&name)?;
             match name.as_str() {
                 "TYPE" => precision = Some(Precision::parse(value)?),
@@ -61,7 +61,10 @@ impl VectorFormat {
         }
         let (Some(precision), Some(dimensions), Some(metric)) = (precision, dimensions, metric)
         else {
-            return Err(Error::new("a vector needs TYPE, DIM and DISTANCE_METRIC"));
+            return Err(Error::new(format!(
+                "a vector needs TYPE, DIM and DISTANCE_METRIC, and the number after {algorithm} \
+                 must count their names and values"
+            )));
         };
         Ok(VectorFormat { precision, dimensions, metric, algorithm, tuning })
     }

@@ -2,6 +2,7 @@
 
 use super::TestCluster;
 use super::databases::{is_full, select, set};
+use crate::block_on;
 use crate::redis::Redis;
 use flotilla_api::redis::Value;
 
@@ -52,7 +53,9 @@ fn search_finds_the_keys_of_all_shards_through_any_node_and_after_kills() {
     }
     let with_sort_key = "FT.SEARCH docs * SORTBY n DESC WITHSORTKEYS NOCONTENT LIMIT 0 1";
     assert_eq!(ask(&mut redis, with_sort_key), "100 doc:moved99 #99");
-    assert!(ask(&mut redis, "FT.INFO docs").contains("num_docs 100 hash_indexing_failures 1"));
+    let info = ask(&mut redis, "FT.INFO docs");
+    assert!(info.contains("num_docs 100 hash_indexing_failures 1"), "{info}");
+    assert!(info.ends_with("the NUMERIC field `n` last indexing error key doc:bad"), "{info}");
 
     cluster.kill_all();
     for node in 0..3 {
@@ -87,7 +90,8 @@ fn indexes_follow_databases_rights_flushes_and_backups() {
     }
     assert_eq!(ask(&mut admin, "FT.SEARCH all *"), "0");
 
-    let token = cluster.succeed(&["user", "create", "shop", "--write", "shop/", "--read", "news/"]);
+    let create = "user create shop --write shop/ --read shop/ --read news/";
+    let token = cluster.succeed(&Vec::from_iter(create.split(' ')));
     let mut user = connect(&cluster, 0);
     user.run(&format!("AUTH {}", token.trim()));
     user.run("FT.CREATE shop PREFIX 1 shop/ SCHEMA t TAG");
@@ -142,7 +146,7 @@ fn commands_outside_the_subset_and_searches_within_transactions_are_refused() {
     let cluster = TestCluster::small();
     let mut redis = connect(&cluster, 0);
     redis.run("FT.CREATE all SCHEMA t TAG");
-    assert!(ask(&mut redis, "FT.AGGREGATE all *").contains("not supported: see docs/guides/"));
+    assert!(ask(&mut redis, "FT.AGGREGATE all *").contains("are supported: see docs/guides/"));
     let script = "EVAL return(redis.call('FT.SEARCH','all','*')) 0";
     assert!(ask(&mut redis, script).contains("not allowed from script"));
     redis.run("MULTI");
@@ -171,4 +175,29 @@ fn documents_obey_quotas_and_leave_the_results_when_they_are_evicted() {
     assert!(is_full(limited.try_run(r#"JSON.STRAPPEND d0 $.t "more""#)));
     assert_eq!(ask(&mut limited, "JSON.NUMINCRBY d1 n 1"), "2");
     assert_eq!(ask(&mut limited, "JSON.DEL d1 $.t"), "1");
+}
+
+#[test]
+fn steps_of_searches_that_have_timed_out_do_not_run() {
+    let cluster = TestCluster::small();
+    let mut redis = connect(&cluster, 0);
+    redis.run("FT.CREATE slow PREFIX 1 slow SCHEMA t TEXT");
+    redis.run(&format!("HSET slow t {}", "walking,".repeat(120_000)));
+    let search = "FT.SEARCH slow word1|word2|word3|word4|word5|word6 LIMIT 0 0";
+    cluster.wait_for("a step that was dropped", || {
+        std::thread::scope(|scope| {
+            for mut client in (0..40).map(|_| connect(&cluster, 0)) {
+                scope.spawn(move || {
+                    let reply = ask(&mut client, &format!("{search} TIMEOUT 200"));
+                    assert!(reply == "0" || reply.contains("TIMEOUT of 200 ms"), "{reply}");
+                });
+            }
+        });
+        let metrics = block_on(cluster.nodes.client().get("/metrics")).ok()?;
+        let text = String::from_utf8_lossy(&metrics).into_owned();
+        let count =
+            text.lines().find_map(|line| line.strip_prefix("flotilla_reads_expired_total "));
+        (count.expect("the metric") != "0").then_some(())
+    });
+    assert_eq!(ask(&mut redis, &format!("{search} TIMEOUT 0")), "0");
 }

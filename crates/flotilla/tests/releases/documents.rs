@@ -101,8 +101,11 @@ fn documents_are_refused_until_the_upgrade_ends() {
             let status = cluster.request(line, "", body.as_bytes()).status;
             assert_eq!(status == 409, !is_upgraded, "{line}: {status}");
         }
-        assert_eq!(redis.try_run("JSON.SET k $ 2") == Value::OK, is_upgraded);
-        assert_eq!(redis.try_run("FT.CREATE i SCHEMA t TAG") == Value::OK, is_upgraded);
+        for line in ["JSON.SET k $ 2", "FT.CREATE i SCHEMA t TAG"] {
+            let reply = format!("{:?}", redis.try_run(line));
+            let expected = if is_upgraded { "OK" } else { "needs format level 6" };
+            assert!(reply.contains(expected), "{line}: {reply}");
+        }
         assert_eq!(format!("{:?}", redis.run("MODULE LIST")).contains("search"), is_upgraded);
         for line in ["MODULE LIST", "INFO modules", "COMMAND INFO json.get"] {
             let reply = format!("{:?}", redis.run(line)).to_lowercase();

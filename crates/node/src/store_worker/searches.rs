@@ -1,7 +1,8 @@
 //! Runs the steps of searches on their views, on any thread.
 
 use crate::turn::effect::SearchJob;
-use flotilla_protocol::request::Reply;
+use crate::turn::event::{Event, StoreEvent};
+use flotilla_protocol::request::{Failure, FailureReason, Reply};
 use flotilla_protocol::search::SearchReply;
 use flotilla_protocol::transaction::ShardReply;
 use flotilla_search::{Answer, Listing, Rows, Task};
@@ -34,6 +35,15 @@ impl Rows for ViewRows {
 
     fn has_fault(&self, fault: PlantedFault) -> bool {
         self.fault == Some(fault)
+    }
+}
+
+impl SearchJob {
+    /// The end of a step that has found no thread in time.
+    pub fn refusal(&self) -> Event {
+        let detail = "too many searches wait for this node: try again, or raise --memory-bytes";
+        let reply = Reply::Failed(Failure::not_applied(FailureReason::Overloaded, detail));
+        Event::Store(StoreEvent::PartRead { to: self.to, reply })
     }
 }
 

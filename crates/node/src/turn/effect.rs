@@ -70,6 +70,8 @@ pub enum RangeJob {
 #[derive(Debug)]
 pub struct SearchJob {
     pub to: ReplyTo,
+    /// Nobody waits for it after this time.
+    pub expires: Instant,
     pub view: ShardView,
     /// An encoded [`flotilla_search::Task`].
     pub task: Bytes,
@@ -79,13 +81,14 @@ pub struct SearchJob {
 
 impl SearchJob {
     pub(crate) fn new(
-        to: ReplyTo,
+        waiter: &Waiter,
         view: &ShardView,
         task: &Bytes,
         changes: Changes,
         fault: Option<PlantedFault>,
     ) -> Box<SearchJob> {
-        Box::new(SearchJob { to, view: view.clone(), task: task.clone(), changes, fault })
+        let Waiter { to, expires, .. } = *waiter;
+        Box::new(SearchJob { to, expires, view: view.clone(), task: task.clone(), changes, fault })
     }
 
     /// Its memory while it waits for a thread.

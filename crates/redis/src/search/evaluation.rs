@@ -10,7 +10,9 @@ use flotilla_gateway::{RequestPermit, requests, timeout_at};
 use flotilla_protocol::request::{Failure, FailureReason};
 use flotilla_protocol::search::HoldId;
 use flotilla_protocol::terms::Relief;
-use flotilla_search::{Answer, Content, Hit, Output, Scan, Scanned, Search, Statistics, Step};
+use flotilla_search::{
+    Answer, Content, Hit, Output, Rejection, Scan, Scanned, Search, Statistics, Step,
+};
 use flotilla_types::{Instant, Key, Operation, Timestamp};
 use futures_util::future::join_all;
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -47,10 +49,11 @@ pub(super) struct Results {
     pub(super) contents: BTreeMap<Key, Content>,
 }
 
-#[derive(Clone, Copy, Default)]
+#[derive(Default)]
 pub(super) struct Counts {
     pub(super) matches: u64,
     pub(super) rejected: u64,
+    pub(super) rejection: Option<Rejection>,
 }
 
 /// The results that a try has collected.
@@ -86,16 +89,16 @@ impl<'a> Evaluation<'a> {
     pub(super) async fn count(&self) -> Result<Counts, Value> {
         let scan = Scan::default();
         self.repeat(async |_| {
-            let counts = Cell::new(Counts::default());
+            let counts = RefCell::new(Counts::default());
             let add = async |scanned: Scanned| {
-                counts.update(|Counts { matches, rejected }| Counts {
-                    matches: matches + scanned.matches,
-                    rejected: rejected + scanned.rejected,
-                });
+                let mut counts = counts.borrow_mut();
+                counts.matches += scanned.matches;
+                counts.rejected += scanned.rejected;
+                counts.rejection = scanned.rejection.or(counts.rejection.take());
                 Ok(())
             };
             scan_all(&self.open(None).await?, &scan, add).await?;
-            Ok(counts.get())
+            Ok(counts.take())
         })
         .await
     }
@@ -125,7 +128,6 @@ impl<'a> Evaluation<'a> {
         attempt: impl AsyncFn(bool) -> Result<T, Setback>,
     ) -> Result<T, Value> {
         let node = &*self.service.node;
-        let _permit = self.service.admit(0).map_err(|error| self.service.failure_reply(error))?;
         let mut conflicts = 0;
         let mut cause = TOO_MANY_KEYS.to_owned();
         loop {

@@ -18,6 +18,7 @@ use definitions::Index;
 use evaluation::{COUNT_ALL, Evaluation, FIND_ALL};
 use flotilla_api::redis::{OUTCOME_UNKNOWN, Value};
 use flotilla_commands::{IndexAction, SearchCommand};
+use flotilla_gateway::RequestPermit;
 use flotilla_search::{Schema, Search};
 use flotilla_types::{KeyAccess, KeyRange};
 
@@ -33,25 +34,27 @@ impl Session<'_> {
         match action {
             IndexAction::Create(words) => {
                 let index = Index::new(self.database, name, words)?;
-                self.check_prefixes("ft.create", &index.schema, READ_AND_WRITE)?;
+                let _memory = self.admit_index("ft.create", &index.schema, READ_AND_WRITE)?;
                 index.create(service).await?;
                 Ok(Value::OK)
             }
             IndexAction::Search(words) => {
-                let index = self.load_index("ft.search", name, READ).await?;
+                let (index, mut memory) = self.load_index("ft.search", name, READ).await?;
                 let search = Search::parse(&index.schema, &words).map_err(Value::error)?;
+                memory.grow(search.memory_bytes).map_err(|error| service.failure_reply(error))?;
                 let results = Evaluation::new(service, &index, &words, &search).search().await?;
                 service.admit_reply(replies::results(results, &search, self.protocol))
             }
             IndexAction::Info => {
-                let index = self.load_index("ft.info", name, READ).await?;
+                let (index, _memory) = self.load_index("ft.info", name, READ).await?;
                 let words = COUNT_ALL.map(Bytes::from);
                 let search = Search::parse(&index.schema, &words).map_err(Value::error)?;
                 let counts = Evaluation::new(service, &index, &words, &search).count().await?;
                 Ok(replies::info(&index, counts, self.protocol))
             }
             IndexAction::Drop | IndexAction::DropWithDocuments => {
-                let index = self.load_index("ft.dropindex", name, READ_AND_WRITE).await?;
+                let (index, _memory) =
+                    self.load_index("ft.dropindex", name, READ_AND_WRITE).await?;
                 index.remove(service).await?;
                 if action == IndexAction::DropWithDocuments {
                     self.delete_documents(&index).await?;
@@ -92,23 +95,25 @@ impl Session<'_> {
         command: &str,
         name: Bytes,
         accesses: &[KeyAccess],
-    ) -> Result<Index, Value> {
+    ) -> Result<(Index, RequestPermit), Value> {
         let index = Index::load(self.database, name, self.service).await?;
-        self.check_prefixes(command, &index.schema, accesses)?;
-        Ok(index)
+        let memory = self.admit_index(command, &index.schema, accesses)?;
+        Ok((index, memory))
     }
 
-    fn check_prefixes(
+    /// Checks the rights, and counts the memory of the schema. Call it before the next wait.
+    fn admit_index(
         &mut self,
         command: &str,
         schema: &Schema,
         accesses: &[KeyAccess],
-    ) -> Result<(), Value> {
-        if self.may_access(schema, accesses) {
-            return Ok(());
+    ) -> Result<RequestPermit, Value> {
+        if !self.may_access(schema, accesses) {
+            let error = "NOPERM No permissions to access all keys under the prefixes of the index";
+            return Err(self.user.refuse(command, 403, error));
         }
-        let error = "NOPERM No permissions to access all keys under the prefixes of the index";
-        Err(self.user.refuse(command, 403, error))
+        let memory = self.service.settings().admission.admit_bytes(schema.memory_bytes);
+        memory.map_err(|error| self.service.failure_reply(error))
     }
 
     fn may_access(&mut self, schema: &Schema, accesses: &[KeyAccess]) -> bool {

@@ -4,7 +4,7 @@ use super::definitions::Index;
 use super::evaluation::{Counts, Results};
 use bytes::Bytes;
 use flotilla_api::redis::{Protocol, Value, format_double};
-use flotilla_search::{Content, Field, Kind, Schema, Search, SortValue};
+use flotilla_search::{Content, Field, Kind, Rejection, Schema, Search, SortValue};
 use flotilla_types::ValueType;
 
 pub(super) fn results(results: Results, search: &Search, protocol: Protocol) -> Value {
@@ -67,7 +67,21 @@ pub(super) fn info(index: &Index, counts: Counts, protocol: Protocol) -> Value {
     if let Some(stopwords) = schema.own_stopwords() {
         info.push(("stopwords_list", Value::Array(stopwords.map(Value::bulk).collect())));
     }
+    info.push(("Index Errors", errors(counts)));
     Value::Map(info)
+}
+
+/// Searches know no order of the writes, so the "last" error is any of the present ones.
+fn errors(counts: Counts) -> Value {
+    let (cause, key) = match counts.rejection {
+        Some(Rejection { key, cause }) => (Value::bulk(cause), Value::Bulk(key.to_bytes())),
+        None => (Value::Status("N/A"), Value::Status("N/A")),
+    };
+    Value::Map(vec![
+        ("indexing failures", Value::Integer(counts.rejected as i64)),
+        ("last indexing error", cause),
+        ("last indexing error key", key),
+    ])
 }
 
 fn definition(schema: &Schema) -> Value {

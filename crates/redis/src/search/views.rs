@@ -7,7 +7,7 @@ use super::definitions::Index;
 use bytes::Bytes;
 use flotilla_api::http::TIMEOUT_DEFAULT;
 use flotilla_api::redis::Value;
-use flotilla_gateway::{Gateway, PendingResult, TypedRequest, on_behalf_of, requests};
+use flotilla_gateway::{Gateway, PendingResult, TypedRequest, on_behalf_of, requests, timeout_at};
 use flotilla_protocol::request::{Failure, FailureReason};
 use flotilla_protocol::search::{HoldId, Scope, SearchRead, SearchReply, ViewId};
 use flotilla_search::{Answer, Step, Task, WantedPage};
@@ -123,7 +123,7 @@ impl<'a> Views<'a> {
                     view: view.id(),
                     task: task.clone(),
                 };
-                match answer_of(self.send(requests::search(view.shard, read)).await?)? {
+                match answer_of(self.ask(view, read).await?)? {
                     Answer::Unchanged(clock) => Ok(clock),
                     _ => Err(wrong_answer()),
                 }
@@ -145,7 +145,7 @@ impl<'a> Views<'a> {
         let mut task = self.task(step);
         loop {
             let read = SearchRead::Evaluate { view: view.id(), task: task.encode() };
-            let reply = match self.send(requests::search(view.shard, read)).await {
+            let reply = match self.ask(view, read).await {
                 // To start again would only add to the load.
                 Err(Failure { reason: FailureReason::Overloaded, .. }) if !self.is_late() => {
                     self.node.sleep(RETRY_PAUSE).await;
@@ -184,6 +184,13 @@ impl<'a> Views<'a> {
             step,
             pages: BTreeMap::new(),
         }
+    }
+
+    /// A thread cannot interrupt its step, so the wait for it ends here.
+    async fn ask(&self, view: &View, read: SearchRead) -> Result<SearchReply, Failure> {
+        let reply = self.send(requests::search(view.shard, read));
+        let late = || Err(Failure::not_applied(FailureReason::Timeout, "a step took too long"));
+        timeout_at(self.node, self.deadline, reply).await.unwrap_or_else(late)
     }
 
     fn send<T>(&self, request: TypedRequest<T>) -> PendingResult<T> {

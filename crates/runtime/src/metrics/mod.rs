@@ -394,7 +394,7 @@ fn write_read_pools(exposition: &mut Exposition, pools: &ReadPools) {
         ),
         Sample::counter(
             "flotilla_reads_expired_total",
-            "Gets whose deadline passed while they waited for a reader thread.",
+            "Gets and steps of searches whose deadline passed while they waited for a thread.",
             pools.expired_reads(),
         ),
         Sample::counter(

@@ -19,7 +19,7 @@ use flotilla_host::data_dir::StoreFailure;
 use flotilla_node::store_worker::ReadAttempt;
 use flotilla_node::turn::effect::RangeJob;
 use flotilla_node::{Event, MemoryBudget, ReadJob, ReplyTo, StoreEvent, run_range};
-use flotilla_protocol::request::{Failure, FailureReason, Reply};
+use flotilla_protocol::request::{Failure, Reply};
 use flotilla_storage::store::StateStore;
 use flotilla_types::{Instant, Permit};
 use std::sync::Arc;
@@ -147,7 +147,7 @@ impl<S: StateStore> Readers<S> {
                 RangeJob::Search(step) => {
                     let bytes = SEARCH_STEP_BYTES + step.bytes();
                     let Some(permit) = pools.search_memory.reserve(bytes) else {
-                        pools.mailbox.post(Report::Event(refuse_search(step.to)));
+                        pools.mailbox.post(Report::Event(step.refusal()));
                         continue;
                     };
                     (&pools.searches, Lane::Requests, Some(permit))
@@ -157,6 +157,12 @@ impl<S: StateStore> Readers<S> {
             let failure = self.failure.clone();
             pool.push(lane, move |mailbox| {
                 let _permit = permit;
+                if let RangeJob::Search(step) = &job
+                    && shared.clock.instant() >= step.expires
+                {
+                    shared.pools.expired_reads.fetch_add(1, Relaxed);
+                    return mailbox.post(Report::Event(step.refusal()));
+                }
                 for event in run_range(job) {
                     if let Event::Store(StoreEvent::Failed { disk_full: false, detail }) = &event {
                         failure.note(detail);
@@ -174,12 +180,6 @@ impl<S: StateStore> Readers<S> {
         }
         self.store()
     }
-}
-
-fn refuse_search(to: ReplyTo) -> Event {
-    let detail = "too many searches wait for this node: try again, or raise --memory-bytes";
-    let reply = Reply::Failed(Failure::not_applied(FailureReason::Overloaded, detail));
-    Event::Store(StoreEvent::PartRead { to, reply })
 }
 
 impl<S> Drop for Readers<S> {

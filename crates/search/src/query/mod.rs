@@ -27,6 +27,8 @@ pub(crate) struct Query {
     pub(crate) nearest: Option<Nearest>,
     /// A measure of the work for each document.
     pub(crate) conditions: usize,
+    /// The bytes of a parameter count for each of its uses.
+    pub(crate) expanded_bytes: usize,
 }
 
 /// The options of a search that affect its query.
@@ -116,6 +118,10 @@ pub(crate) enum Verdict {
 }
 
 impl<'a> Settings<'a> {
+    pub(crate) fn parameter_bytes(&self) -> usize {
+        self.parameters.values().map(|value| value.len()).sum()
+    }
+
     pub(crate) fn add_parameters(&mut self, words: &'a [Bytes]) -> Result<(), Error> {
         let (pairs, []) = words.as_chunks() else {
             return Err(Error::new("PARAMS needs a value for each name"));
@@ -139,7 +145,7 @@ impl Query {
         if !self.holds(&self.root, fields) {
             return Verdict::Mismatch;
         }
-        if !fields.are_valid() {
+        if fields.first_invalid().is_some() {
             return Verdict::Rejected;
         }
         let lacks_vector = self.nearest.is_some_and(|nearest| {
@@ -192,6 +198,7 @@ impl Query {
 
     fn holds(&self, node: &Node, fields: &Fields) -> bool {
         match node {
+            _ if fields.document().has_failed() => false,
             Node::All => true,
             Node::Nothing => false,
             Node::And(nodes) => nodes.iter().all(|node| self.holds(node, fields)),
@@ -234,6 +241,9 @@ impl Term {
         let is_stemmed =
             matches!(fields.schema().fields[field].kind, Kind::Text { is_stemmed: true, .. });
         let document = fields.document();
+        if document.has_failed() {
+            return 0;
+        }
         let passes = if let Form::Phrase(phrase) = &self.form { phrase.len() } else { 1 };
         let bytes: usize = texts().map(Words::bytes).sum();
         if !document.pay_for_comparisons(passes * bytes / BYTES_PER_COMPARISON) {
@@ -252,6 +262,7 @@ impl Term {
             Form::Word { word, .. } => words().filter(|own| own == word).count(),
             Form::Pattern(pattern) => words().filter(|own| pattern.matches(own.as_bytes())).count(),
             Form::Phrase(phrase) => texts().map(|text| text.count_phrase(phrase)).sum(),
+            Form::EmptyText if !fields.schema().fields[field].indexes_empty => 0,
             Form::EmptyText => fields.strings(field).iter().filter(|text| text.is_empty()).count(),
         }
     }

@@ -14,7 +14,7 @@ use super::scanner::{Scanner, Starred, number_length};
 use super::{Distance, Form, Nearest, Node, Query, Settings, Term};
 use crate::arguments::{invalid, keyword, parse_count, parse_weight};
 use crate::error::shown;
-use crate::limits::{CONDITIONS_MAX, DEPTH_MAX, QUERY_VECTORS_MAX, RESULTS_MAX};
+use crate::limits::{CONDITIONS_MAX, DEPTH_MAX, FIELDS_MAX, QUERY_VECTORS_MAX, RESULTS_MAX};
 use crate::place::Place;
 use crate::text::{Words, lower_case, normalize, stem, word_length};
 use crate::{Error, Field, Kind, Schema};
@@ -23,6 +23,9 @@ use flotilla_types::earth::meters_of_unit;
 use std::collections::BTreeSet;
 use std::ops::Bound::{self, Excluded, Included, Unbounded};
 use std::rc::Rc;
+
+/// The fields that an error lists.
+const NAMES_SHOWN_MAX: usize = 10;
 
 /// `None` stands for a part that has only stopwords. It is left out.
 type Parsed = Result<Option<Node>, Error>;
@@ -34,6 +37,8 @@ struct Parser<'a> {
     /// The fields in which words are looked for at this place.
     text_fields: Rc<[usize]>,
     depth: usize,
+    /// The names after a `|` in all lists of fields.
+    listed_fields: usize,
     query: Query,
 }
 
@@ -45,12 +50,14 @@ pub(super) fn parse(text: &[u8], schema: &Schema, settings: &Settings) -> Result
         is_verbatim: settings.is_verbatim,
         text_fields: (0..schema.fields.len()).filter(|at| is_text(&schema.fields[*at])).collect(),
         depth: 0,
+        listed_fields: 0,
         query: Query {
             root: Node::Nothing,
             terms: Vec::new(),
             distances: Vec::new(),
             nearest: None,
             conditions: 0,
+            expanded_bytes: 0,
         },
     };
     if !parser.scanner.peek().is_empty() {
@@ -62,7 +69,7 @@ pub(super) fn parse(text: &[u8], schema: &Schema, settings: &Settings) -> Result
     if !parser.scanner.peek().is_empty() {
         return Err(parser.scanner.error("the end of the query"));
     }
-    Ok(parser.query)
+    Ok(Query { expanded_bytes: parser.scanner.expanded_bytes, ..parser.query })
 }
 
 impl<'a> Parser<'a> {
@@ -153,12 +160,10 @@ impl<'a> Parser<'a> {
     fn phrase(&mut self, text: &[u8]) -> Parsed {
         if text.is_empty() {
             let indexes_empty = |field: &usize| self.schema.fields[*field].indexes_empty;
-            let fields: Rc<[usize]> =
-                self.text_fields.iter().copied().filter(indexes_empty).collect();
-            if fields.is_empty() {
+            if !self.text_fields.iter().any(indexes_empty) {
                 return Err(needs_option("INDEXEMPTY", "empty strings"));
             }
-            return Ok(Some(self.add_term(Form::EmptyText, fields)));
+            return Ok(Some(self.add_term(Form::EmptyText, Rc::clone(&self.text_fields))));
         }
         let words = Words::of(text, &self.schema.stopwords);
         let Some(further) = words.len().checked_sub(1) else { return Ok(None) };
@@ -215,6 +220,14 @@ impl<'a> Parser<'a> {
     fn condition_on_texts(&mut self, first: usize) -> Parsed {
         let mut named = BTreeSet::from([first]);
         while self.scanner.skip("|") {
+            self.listed_fields += 1;
+            if self.listed_fields >= FIELDS_MAX {
+                return Err(Error::over_limit(
+                    "the sum of the lists in the query",
+                    FIELDS_MAX,
+                    "fields",
+                ));
+            }
             let field = self.field_name()?;
             let definition = &self.schema.fields[field];
             if !matches!(definition.kind, Kind::Text { .. }) {
@@ -386,7 +399,13 @@ impl<'a> Parser<'a> {
 
     fn field_name(&mut self) -> Result<usize, Error> {
         let name = self.scanner.name()?;
-        let unknown = || Error::new(format!("Unknown field `{}` in the query", shown(&name)));
+        let unknown = || {
+            let fields = self.schema.fields.iter().take(NAMES_SHOWN_MAX);
+            let names = Vec::from_iter(fields.map(|field| shown(&field.name))).join(", ");
+            let more = if self.schema.fields.len() > NAMES_SHOWN_MAX { ", ..." } else { "" };
+            let name = shown(&name);
+            Error::new(format!("Unknown field `{name}` in the query: the index has {names}{more}"))
+        };
         self.schema.position_of(&name).ok_or_else(unknown)
     }
 

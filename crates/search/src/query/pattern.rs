@@ -29,7 +29,10 @@ impl Pattern {
         match self {
             Pattern::Prefix(part) => word.starts_with(part),
             Pattern::Suffix(part) => word.ends_with(part),
-            Pattern::Infix(part) => memchr::memmem::find(word, part).is_some(),
+            // The library reads the whole part first, and a search pays only for the word.
+            Pattern::Infix(part) => {
+                word.len() >= part.len() && memchr::memmem::find(word, part).is_some()
+            }
         }
     }
 }

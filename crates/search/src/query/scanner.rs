@@ -18,7 +18,7 @@ pub(super) struct Scanner<'a> {
     text: &'a [u8],
     offset: usize,
     settings: &'a Settings<'a>,
-    expanded_bytes: usize,
+    pub(super) expanded_bytes: usize,
 }
 
 /// A word or a tag, without its backslashes.

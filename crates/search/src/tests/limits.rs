@@ -1,7 +1,7 @@
 //! No schema or query lets one document take unbounded time or memory.
 
 use super::{Index, words};
-use crate::Schema;
+use crate::{Schema, Search};
 
 const TOO_MUCH_WORK: &str = "exceeds the limit of 5000000 steps";
 
@@ -22,8 +22,8 @@ fn values_that_a_schema_multiplies_are_counted() {
     assert_refused(&Index::of_documents(&schema, &[&document]), "*", "", TOO_MUCH_WORK);
     assert_eq!(Index::of_documents("SCHEMA $[0] AS n NUMERIC", &[&document]).ranked("*", ""), "a");
 
-    let schema = format!("SCHEMA {}", repeat(400, " ", |n| format!("t AS t{n} TEXT")));
-    let index = Index::of_hashes(&schema, &[&format!("HSET a t {}", "x".repeat(100_000))]);
+    let schema = format!("SCHEMA {}", repeat(1_000, " ", |n| format!("t AS t{n} TEXT")));
+    let index = Index::of_hashes(&schema, &[&format!("HSET a t {}", "x".repeat(60_000))]);
     assert_refused(&index, "word", "", TOO_MUCH_WORK);
 }
 
@@ -44,11 +44,45 @@ fn conditions_on_a_large_value_are_counted() {
 #[test]
 fn paths_of_one_command_share_the_limit_of_regular_expressions() {
     let path = |n| format!("$[?@=~'{n}']");
-    let schema = format!("ON JSON SCHEMA {}", repeat(9, " ", |n| path(n) + " TAG"));
-    let error = Schema::parse(&words(&schema)).unwrap_err().to_string();
-    assert!(error.contains("limit of 8 regular expressions"), "{error}");
+    let word = |n| format!("\"{}\"", path(n));
+    let fields = |count| repeat(count, " ", |n| word(n) + " TAG");
+    for definition in [
+        format!("ON JSON SCHEMA {}", fields(9)),
+        format!("ON JSON SCORE_FIELD {} SCHEMA {}", word(8), fields(8)),
+    ] {
+        let error = Schema::parse(&words(&definition)).unwrap_err().to_string();
+        assert!(error.contains("limit of 8 regular expressions"), "{error}");
+    }
     let index = Index::of_documents("SCHEMA $[0] AS t TAG", &[r#"["1"]"#]);
-    let returned = |count| format!("RETURN {count} {}", repeat(count, " ", path));
+    let returned = |count| format!("RETURN {count} {}", repeat(count, " ", word));
     assert_refused(&index, "*", &returned(9), "limit of 8 regular expressions");
     assert_eq!(index.search("*", &returned(8)).unwrap().content(0), format!("{}=1", path(1)));
+}
+
+#[test]
+fn repeated_names_count_for_the_limits() {
+    let index = Index::of_documents("SCHEMA $.t AS t TEXT", &["{}"]);
+    let returned = format!("RETURN 1025 {}", "$.a ".repeat(1_025));
+    assert_refused(&index, "*", &returned, "RETURN exceeds the limit of 1024 fields");
+    assert_refused(&index, &format!("@{}t:x", "t|".repeat(1_024)), "", "limit of 1024 fields");
+}
+
+/// Without a check of the lengths, it takes hours.
+#[test]
+fn long_part_costs_nothing_in_shorter_words() {
+    let document = format!(r#"{{"t":"{}"}}"#, "x,".repeat(400_000));
+    let index =
+        Index::of_documents("SCHEMA $.t AS text TEXT $.t AS tags TAG SEPARATOR ,", &[document]);
+    let part = "y".repeat(200_000);
+    assert_eq!(index.ranked(&format!("*{part}* | @tags:{{*{part}*}}"), ""), "");
+}
+
+#[test]
+fn memory_of_a_search_covers_its_paths_and_its_repeated_parameters() {
+    let schema = Schema::parse(&words("ON JSON SCHEMA $.t AS t TEXT")).unwrap();
+    let memory = |line: &str| Search::parse(&schema, &words(line)).unwrap().memory_bytes;
+    assert!(schema.memory_bytes + memory("word") < 16 << 10);
+    assert!(memory(&format!("word RETURN 1 ${}", ".a".repeat(8_000))) > 8_000 * 100);
+    let parameter = "x".repeat(1_000);
+    assert!(memory(&format!("'{}' PARAMS 2 p {parameter}", "$p ".repeat(1_000))) > 2_000_000);
 }

@@ -90,6 +90,8 @@ fn words_are_stemmed_and_phrases_are_not() {
             (r"dog\-days", "c"),
             ("ÜNTER_wasser", "c"),
             ("lazy,dog!", "a"),
+            ("lazy-dog", ""),
+            ("\"lazy-dog\"", "a"),
             ("lazy'dog jump'lazy", "a"),
             ("\"running foxes\"", "a"),
             ("\"run fox\"", ""),

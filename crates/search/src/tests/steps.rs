@@ -67,7 +67,7 @@ fn match_with_an_expired_field_must_be_purged() {
     let index = index_of(&store);
     let answer_at = |ms| {
         let scan = Scan { requested_at: Timestamp(store.now().0 + ms), ..scan_step() };
-        index.run(&index.shards[0], &words("*"), Step::Scan(scan)).unwrap()
+        index.run(&index.shards[0], &["*".into()], Step::Scan(scan)).unwrap()
     };
     assert!(matches!(answer_at(99), Answer::Scanned(_)));
     assert_eq!(answer_at(100), Answer::Due(vec![Key::new("a").unwrap()]));
@@ -141,5 +141,7 @@ fn document_beyond_a_limit_fails_the_search() {
 
     let nested = format!("{}{}", "[".repeat(120), "]".repeat(120));
     let index = Index::of_documents("SCHEMA $..*..*..*..*..* AS t TAG", &[nested]);
-    assert!(index.search("*", "").unwrap_err().contains("in a, the JSON path needs more than"));
+    assert!(
+        index.search("*", "").unwrap_err().contains("for a exceeds the limit of 5000000 steps")
+    );
 }

@@ -14,6 +14,8 @@ use std::time::{Duration, Instant};
 
 /// The documents of one step of a load. Sizes are rounded up to it.
 const BATCH: u64 = 500;
+/// Their parsed searches would take twice the memory of a node.
+const CROWD: usize = 90;
 const GROWTH_MAX: f64 = 12.0;
 const ROUNDS: usize = 5;
 const SCRIPT_PAUSE: Duration = Duration::from_millis(10);
@@ -28,6 +30,7 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
     for create in [
         "FT.CREATE docs ON JSON PREFIX 1 doc: SCHEMA $.kind AS kind TAG $.text AS text TEXT",
         "FT.CREATE large ON JSON PREFIX 1 large: SCHEMA $..* AS all TAG",
+        "FT.CREATE none ON JSON PREFIX 1 none: SCHEMA $.t AS t TAG",
     ] {
         nodes.call(create).await?;
     }
@@ -67,6 +70,11 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
         let result = beside_scripts(&nodes, search).await;
         record(report, name, with_memory(&mut nodes, result).await);
     }
+    let paths = Vec::from_iter((0..31).map(|n| format!("$.n{n}{}", ".a".repeat(8_000))));
+    let mut words = vec!["FT.SEARCH", "none", "*", "RETURN", "31"];
+    words.extend(paths.iter().map(String::as_str));
+    let result = beside_scripts(&nodes, ask_all(&nodes, CROWD, &words)).await;
+    record(report, "many searches with long paths", with_memory(&mut nodes, result).await);
     report.add_faults(nodes.cluster.stop());
     Ok(())
 }

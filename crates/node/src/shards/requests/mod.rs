@@ -178,7 +178,7 @@ impl Shards {
                 }
             }
             Arrival::Search(read) => {
-                match self.begin_search_read(group, waiter.to, read.search(), cx, turn) {
+                match self.begin_search_read(group, &waiter, read.search(), cx, turn) {
                     search::Next::Reply(reply) => turn.answer(waiter.to, search::reply_of(reply)),
                     search::Next::Round => {
                         let replica = self.replicas.get_mut(&group).expect("it was found above");

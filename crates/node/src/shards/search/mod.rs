@@ -7,7 +7,7 @@ pub(crate) mod views;
 use super::Shards;
 use super::replica::Replica;
 use super::replica::waiting::Wake;
-use crate::turn::effect::{RangeJob, ReplyTo, SearchJob};
+use crate::turn::effect::{RangeJob, ReplyTo, SearchJob, Waiter};
 use crate::turn::{Context, Turn};
 use flotilla_protocol::request::{FailureReason, Reply};
 use flotilla_protocol::search::{HoldId, SearchRead, SearchReply};
@@ -61,7 +61,7 @@ impl Shards {
     pub(super) fn begin_search_read(
         &mut self,
         group: GroupId,
-        to: ReplyTo,
+        waiter: &Waiter,
         read: &SearchRead,
         cx: &Context,
         turn: &mut Turn,
@@ -84,7 +84,7 @@ impl Shards {
                 let Some(view) = searches.views.get(*view) else {
                     return Next::Reply(SearchReply::InDoubt);
                 };
-                let job = SearchJob::new(to, view, task, Changes::default(), cx.config.fault);
+                let job = SearchJob::new(waiter, view, task, Changes::default(), cx.config.fault);
                 turn.effects.scans.push(RangeJob::Search(job));
                 Next::OnThread
             }
