@@ -29,6 +29,9 @@ const LARGE_BYTES: usize = 8 << 20;
 const FLOOD_DEPTH: usize = 32;
 /// Offered requests, relative to the measured capacity.
 const OVERLOAD: f64 = 50.0;
+/// The unanswered requests of a flooding connection that prove an overload. The buffers of its
+/// socket limit them, so their share of all requests would depend on the speed of the machine.
+const BACKLOG_MIN: u64 = 10 * FLOOD_DEPTH as u64;
 /// The clients of each node.
 const ORDINARY: [&str; 3] = ["first", "second", "third"];
 const ORDINARY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -182,7 +185,9 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
         + tally.count("large: 429")
         + tally.count("large: 503");
     report.require(refused > 0, "no request was refused");
-    report.require(tally.sent.get() > 2 * tally.count("small"), "the cluster was not overloaded");
+    let backlog = tally.sent.get().saturating_sub(tally.count("small")) / flooding as u64;
+    report.require(backlog >= BACKLOG_MIN, "the cluster was not overloaded");
+    report.figure("unanswered requests of a flooding connection", backlog);
     report.figure("small writes sent", tally.sent.get());
     report.figure("responses", tally.responses.take());
     report.add_faults(tally.faults.take());
