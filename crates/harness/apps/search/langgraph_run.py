@@ -8,6 +8,7 @@ from typing import Annotated, Any, TypedDict
 from langgraph.checkpoint.redis import RedisSaver
 from langgraph.graph import END, START, StateGraph
 from redis.exceptions import ConnectionError
+from redisvl.exceptions import RedisVLError
 
 CONFIG = {"configurable": {"thread_id": "order-1"}}
 STEPS = ["plan", "act", "report"]
@@ -41,7 +42,8 @@ with RedisSaver.from_conn_string(os.environ["REDIS_URL"]) as saver:
     if IS_FIRST_TRY:
         try:
             app.invoke({"log": []}, CONFIG, durability="sync")
-        except ConnectionError:
+        except (ConnectionError, RedisVLError) as error:
+            assert isinstance(error, ConnectionError) or "Connection refused" in str(error), error
             print("the run has lost its node")
         else:
             sys.exit("the run has ended although its node is dead")

@@ -39,6 +39,11 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
         record(report, name, with_memory(&mut nodes, result).await);
     }
 
+    let text = object_of_most_members(DOCUMENT_BYTES_MAX);
+    let set = ["JSON.SET", "large:1", "$", &text];
+    let result = beside_scripts(&nodes, ask_all(&nodes, options.clients, &set)).await;
+    record(report, "a document at both limits", with_memory(&mut nodes, result).await);
+
     let mut loaded = 0;
     let mut times_ms = Vec::new();
     for documents in [options.keys / 50, options.keys / 5, options.keys] {
@@ -79,22 +84,28 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
     Ok(())
 }
 
+/// Each is at one limit.
 fn largest_documents() -> [(&'static str, String); 3] {
-    let list = |count: usize, item: &dyn Fn(usize) -> String| {
-        Vec::from_iter((0..count).map(item)).join(",")
-    };
-    let member = |number| format!(r#""{number:024}":"v""#);
-    let nested = |_| r#"{"a":{"b":{"c":"x"}}}"#.to_owned();
+    let nested = vec![r#"{"a":{"b":{"c":"x"}}}"#; VALUES_MAX / 4 - 1];
     [
         ("the longest string", format!(r#"["{}"]"#, "a".repeat(DOCUMENT_BYTES_MAX - 4))),
-        ("the most members", format!("{{{}}}", list(VALUES_MAX - 1, &member))),
-        ("the most objects", format!("[{}]", list(VALUES_MAX / 4 - 1, &nested))),
+        ("the most members", object_of_most_members(DOCUMENT_BYTES_MAX / 2)),
+        ("the most objects", format!("[{}]", nested.join(","))),
     ]
+}
+
+/// Its text has a little less than `bytes`.
+fn object_of_most_members(bytes: usize) -> String {
+    let digits = bytes / VALUES_MAX - r#""":"v","#.len();
+    let members = (1..VALUES_MAX).map(|number| format!(r#""{number:0digits$}":"v""#));
+    format!("{{{}}}", Vec::from_iter(members).join(","))
 }
 
 /// One client must be able to store and read it. Then many clients use it at once.
 async fn use_document(nodes: &LimitedNodes, clients: usize, text: &str) -> anyhow::Result<String> {
     let mut client = RedisClient::new(nodes.address(0));
+    // The value that a call replaces counts towards its memory.
+    client.call(&["DEL", "large:1"]).await?;
     let set = ["JSON.SET", "large:1", "$", text];
     client.call(&set).await.context("JSON.SET")?;
     let stored = client.call(&["JSON.GET", "large:1"]).await.context("JSON.GET")?;
@@ -114,9 +125,10 @@ async fn use_document(nodes: &LimitedNodes, clients: usize, text: &str) -> anyho
 /// Adds the median time of a search that finds one batch, unless it reaches a limit.
 async fn time_search(nodes: &LimitedNodes, medians_ms: &mut Vec<f64>) -> anyhow::Result<String> {
     let mut times_ms = Vec::new();
+    let mut client = RedisClient::new(nodes.address(0));
     for _ in 0..ROUNDS {
         let began = Instant::now();
-        match nodes.call("FT.SEARCH docs @kind:{k000000} NOCONTENT LIMIT 0 0").await {
+        match client.call(&["FT.SEARCH", "docs", "@kind:{k000000}", "LIMIT", "0", "0"]).await {
             Ok(reply) => ensure!(reply == Value::Array(vec![Value::Integer(BATCH as i64)])),
             Err(error) if names_limit(&error) => return Ok(error.to_string()),
             Err(error) => return Err(error),
