@@ -120,7 +120,7 @@ impl Case {
     /// `None` if the case cannot have this form.
     pub(super) fn commands(&self, form: Form) -> Option<Vec<Words>> {
         let uses_data = self.command.has(Flags::WRITE | Flags::READ_ONLY | Flags::RUNS_SCRIPT);
-        let may_be_in_script = uses_data && !self.command.has(Flags::SCRIPTING);
+        let may_be_in_script = uses_data && !self.command.has(Flags::SCRIPTING | Flags::NO_SCRIPT);
         let line = match form {
             Form::Alone | Form::Crowd => self.line.to_owned(),
             Form::Script if may_be_in_script => {
