@@ -1,6 +1,6 @@
 //! Links that fail in one direction, single slow links, and long distances.
 
-use super::driver::{quiet, run_for, start};
+use super::driver::{increment_all, key_in, quiet, run_for, send, start};
 use super::sick_nodes::verdicts;
 use super::steady_clients::SteadyClients;
 use super::{GROUP, leader, request, seconds};
@@ -10,7 +10,7 @@ use flotilla_sim::injection::Ending;
 use flotilla_sim::machine::network::HostNumber;
 use flotilla_sim::verdict::views;
 use flotilla_sim::world::World;
-use flotilla_types::{GroupId, Key};
+use flotilla_types::{GroupId, Key, Slots};
 use std::time::Duration;
 
 fn is_ready(world: &mut World, host: HostNumber) -> bool {
@@ -47,6 +47,22 @@ fn leader_that_receives_nothing_is_left_and_not_ready() {
     let served = SteadyClients::besides(&world, deaf).succeed_for(&mut world, seconds(12));
     assert!(served.longest < seconds(5), "{served:?}");
     assert!(!is_ready(&mut world, deaf));
+}
+
+/// Slow turns drop most ticks, while the leader's entries keep the others from an election.
+#[test]
+fn slow_leader_that_receives_nothing_is_replaced_in_time() {
+    for turns_ms in [100, 200, 300] {
+        let mut world = start(quiet(3, 1));
+        let slow = leader(&world, GROUP).unwrap();
+        (0..3).for_each(|other| world.network.cut(other, slow));
+        world.hosts[slow].sickness.turns = Duration::from_millis(turns_ms);
+        for _ in 0..20 {
+            send(&mut world, slow, increment_all([key_in(Slots::ALL)]), seconds(60));
+            run_for(&mut world, Duration::from_millis(200));
+        }
+        assert!(leader(&world, GROUP).is_some_and(|host| host != slow), "turns of {turns_ms} ms");
+    }
 }
 
 #[test]

@@ -27,6 +27,15 @@ impl Replica {
         own != Fitness::Fit && voters.any(|node| cx.fitness(*node) > own)
     }
 
+    /// Whether it follows an unreachable leader, or leads without a reachable quorum.
+    fn is_cut_off(&self, cx: &Context) -> bool {
+        match self.group.role() {
+            RaftRole::Follower => self.leader_node().is_some_and(|leader| !cx.is_reachable(leader)),
+            RaftRole::Leader => !self.group.membership().is_quorum(|_, node| cx.is_reachable(node)),
+            RaftRole::PreCandidate | RaftRole::Candidate => false,
+        }
+    }
+
     /// The voter that campaigns first when the leader's process has ended: one of the fittest, and
     /// of these a preferred one.
     fn choose_candidate(&self, lost: NodeId, cx: &Context) -> Option<NodeId> {
@@ -173,15 +182,15 @@ impl Shards {
     }
 
     /// A node with slow turns drops ticks, which stretches its timeouts. That must not delay an
-    /// election, which may need its vote. So followers of an unreachable leader get these ticks.
+    /// election, which may need its vote, or wait for it to step down. So replicas that are cut off
+    /// get these ticks.
     pub(crate) fn make_up_ticks(&mut self, count: usize, cx: &Context) {
         let own = cx.fitness(cx.me);
         self.replicas.update_each(|replica| {
-            let is_abandoned = replica.group.role() == RaftRole::Follower
-                && replica.leader_node().is_some_and(|leader| !cx.is_reachable(leader));
-            if !is_abandoned {
+            if !replica.is_cut_off(cx) {
                 return false;
             }
+            let role = replica.group.role();
             let yields = replica.has_fitter_voter(own, cx);
             for _ in 0..count {
                 if yields {
@@ -189,7 +198,7 @@ impl Shards {
                 } else {
                     replica.group.tick()
                 }
-                if replica.group.role() != RaftRole::Follower {
+                if replica.group.role() != role {
                     break;
                 }
             }
