@@ -34,8 +34,10 @@ fn redis_pressure() {
 #[test]
 #[ignore = "needs root, e2fsprogs, /dev/fuse and a memory cgroup"]
 fn cold() {
-    // On so slow a disk, reads overlap even if the processor is slow.
-    let report = run("cold --data-mib 512 --value-bytes 4000 --disk-delay 5ms --rounds 1");
+    // On so slow a disk, reads overlap even if the processor is slow. Most puts need no read, so
+    // that takes many clients.
+    let report =
+        run("cold --data-mib 512 --value-bytes 4000 --disk-delay 5ms --rounds 1 --clients 256");
     let text = report.text();
     assert!(report.faults.is_empty(), "{text}");
     let json = report.json();
