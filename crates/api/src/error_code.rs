@@ -60,6 +60,8 @@ error_codes! {
     BadIdempotencyKey = "bad_idempotency_key", 400, exit 2, "fix", "Bad Idempotency-Key";
     /// The body does not have the format of the route.
     BadBody = "bad_body", 400, exit 2, "fix", "Malformed body";
+    /// The query of a search is invalid, or does not fit its index.
+    BadQuery = "bad_query", 400, exit 2, "fix", "Invalid query";
     /// The connection ended before the body was complete.
     BodyCutShort = "body_cut_short", 400, exit 1, "retry", "Incomplete body";
     /// The node accepts only encrypted connections.
@@ -78,11 +80,12 @@ error_codes! {
     ShardAbsent = "shard_absent", 404, exit 1, "fix", "No such shard";
     UserAbsent = "user_absent", 404, exit 1, "fix", "No such user";
     LibraryAbsent = "library_absent", 404, exit 1, "fix", "No such library";
+    IndexAbsent = "index_absent", 404, exit 1, "fix", "No such index";
     /// The `Allow` header lists the methods of the path.
     MethodNotAllowed = "method_not_allowed", 405, exit 2, "fix", "Method not allowed";
     /// The rest of the request did not arrive in time.
     RequestStalled = "request_stalled", 408, exit 1, "retry", "Request stalled";
-    /// Another node or user has this name.
+    /// Another node, user or index has this name.
     NameTaken = "name_taken", 409, exit 1, "fix", "Name taken";
     /// The cluster cannot connect to the address of the joining node.
     AddressUnreachable = "address_unreachable", 409, exit 1, "fix", "Address unreachable";

@@ -219,9 +219,14 @@ pub(super) fn check_access(
         }
         Route::Batch | Route::Transaction => require(&|rights| *rights != Rights::default()),
         Route::Libraries | Route::LibraryGet(_) => require(&|rights| *rights != Rights::default()),
-        Route::LibraryPut(_) | Route::LibraryDelete(_) => {
-            require(&|rights| !rights.write.is_empty())
+        // The prefixes of the index decide.
+        Route::Indexes | Route::IndexGet(_) | Route::Search(_) | Route::SearchWithBody(_) => {
+            require(&|rights| *rights != Rights::default())
         }
+        Route::LibraryPut(_)
+        | Route::LibraryDelete(_)
+        | Route::IndexPut(_)
+        | Route::IndexDelete(_) => require(&|rights| !rights.write.is_empty()),
         Route::KvGet(key) => {
             let key = decode_key(key)?;
             require(&|rights| rights.allows_name(KeyAccess::Read, key.as_bytes()))

@@ -16,7 +16,7 @@ const ENDS: [(&str, &str); 5] = [
     ("5xx", "unknown"),
 ];
 
-const READS: [RouteKind; 2] = [RouteKind::KvGet, RouteKind::Scan];
+const READS: [RouteKind; 3] = [RouteKind::KvGet, RouteKind::Scan, RouteKind::Search];
 const WRITES: [RouteKind; 6] = [
     RouteKind::KvPut,
     RouteKind::KvDelete,

@@ -1,6 +1,6 @@
 //! Finds the route of a request by method and path.
 
-use crate::routes::DashboardFile;
+use crate::routes::{DashboardFile, SEARCH_PARAMETERS};
 use flotilla_api::http::{BATCH_PARAMETERS, DELETE_RANGE_PARAMETERS, SCAN_PARAMETERS};
 use hyper::Method;
 
@@ -31,6 +31,18 @@ pub(super) enum Route<'a> {
     LibraryPut(&'a str),
     /// `DELETE /v1/functions/{library}`
     LibraryDelete(&'a str),
+    /// `GET /v1/indexes`
+    Indexes,
+    /// `GET /v1/indexes/{name}`
+    IndexGet(&'a str),
+    /// `PUT /v1/indexes/{name}`
+    IndexPut(&'a str),
+    /// `DELETE /v1/indexes/{name}`
+    IndexDelete(&'a str),
+    /// `GET /v1/indexes/{name}/search`
+    Search(&'a str),
+    /// `POST /v1/indexes/{name}/search`
+    SearchWithBody(&'a str),
     /// `GET /v1/watch`
     Watch,
     /// `GET /v1/backup`
@@ -129,6 +141,7 @@ pub(super) enum RouteKind {
     Batch,
     Transaction,
     Watch,
+    Search,
     Cluster,
     Admin,
     Probe,
@@ -136,7 +149,7 @@ pub(super) enum RouteKind {
 }
 
 impl RouteKind {
-    pub(super) const ALL: [RouteKind; 13] = [
+    pub(super) const ALL: [RouteKind; 14] = [
         RouteKind::KvGet,
         RouteKind::KvPut,
         RouteKind::KvDelete,
@@ -146,6 +159,7 @@ impl RouteKind {
         RouteKind::Batch,
         RouteKind::Transaction,
         RouteKind::Watch,
+        RouteKind::Search,
         RouteKind::Cluster,
         RouteKind::Admin,
         RouteKind::Probe,
@@ -163,6 +177,7 @@ impl RouteKind {
             RouteKind::Batch => "batch",
             RouteKind::Transaction => "txn",
             RouteKind::Watch => "watch",
+            RouteKind::Search => "search",
             RouteKind::Cluster => "cluster",
             RouteKind::Admin => "admin",
             RouteKind::Probe => "probe",
@@ -195,6 +210,9 @@ impl<'a> Route<'a> {
                 _ => Route::WrongMethod("GET, HEAD, PUT, DELETE"),
             };
         }
+        if let Some(rest) = path.strip_prefix("/v1/indexes/") {
+            return Route::of_index(method, rest);
+        }
         if let Some(key) = path.strip_prefix("/v1/locate/") {
             return if read { Route::Locate(key) } else { Route::WrongMethod("GET, HEAD") };
         }
@@ -226,6 +244,7 @@ impl<'a> Route<'a> {
             "/dashboard.js" => (Route::Dashboard(DashboardFile::Script), read, "GET, HEAD"),
             "/style.css" => (Route::Dashboard(DashboardFile::Style), read, "GET, HEAD"),
             "/v1/functions" => (Route::Libraries, read, "GET, HEAD"),
+            "/v1/indexes" => (Route::Indexes, read, "GET, HEAD"),
             "/v1/databases" => (Route::Databases, read, "GET, HEAD"),
             "/v1/stats" => (Route::Stats, read, "GET, HEAD"),
             "/v1/kv" if method == Method::DELETE => (Route::DeleteRange, true, ""),
@@ -245,6 +264,22 @@ impl<'a> Route<'a> {
             }
         };
         if is_method { route } else { Route::WrongMethod(allow) }
+    }
+
+    /// A slash in the name of an index must be encoded.
+    fn of_index(method: &Method, rest: &'a str) -> Route<'a> {
+        let (name, action) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
+        match (action, method) {
+            _ if name.is_empty() => Route::Unknown,
+            ("", &Method::GET | &Method::HEAD) => Route::IndexGet(name),
+            ("", &Method::PUT) => Route::IndexPut(name),
+            ("", &Method::DELETE) => Route::IndexDelete(name),
+            ("", _) => Route::WrongMethod("GET, HEAD, PUT, DELETE"),
+            ("/search", &Method::GET | &Method::HEAD) => Route::Search(name),
+            ("/search", &Method::POST) => Route::SearchWithBody(name),
+            ("/search", _) => Route::WrongMethod("GET, HEAD, POST"),
+            _ => Route::Unknown,
+        }
     }
 
     /// The route of a path that names a node, a database, a user or a shard, with its only method.
@@ -306,6 +341,10 @@ impl<'a> Route<'a> {
             Route::DeleteRange => RouteKind::DeleteRange,
             Route::Libraries | Route::LibraryGet(_) => RouteKind::Other,
             Route::LibraryPut(_) | Route::LibraryDelete(_) => RouteKind::Admin,
+            Route::Indexes | Route::IndexGet(_) | Route::Search(_) | Route::SearchWithBody(_) => {
+                RouteKind::Search
+            }
+            Route::IndexPut(_) | Route::IndexDelete(_) => RouteKind::Admin,
             Route::Batch => RouteKind::Batch,
             Route::Transaction => RouteKind::Transaction,
             Route::Watch => RouteKind::Watch,
@@ -382,6 +421,12 @@ impl<'a> Route<'a> {
             Route::Scan => Some(SCAN_PARAMETERS),
             Route::Libraries | Route::LibraryGet(_) | Route::LibraryDelete(_) => Some(&["timeout"]),
             Route::LibraryPut(_) => Some(&["timeout", "replace"]),
+            Route::Search(_) => Some(SEARCH_PARAMETERS),
+            Route::Indexes
+            | Route::IndexGet(_)
+            | Route::IndexPut(_)
+            | Route::IndexDelete(_)
+            | Route::SearchWithBody(_) => Some(&["timeout", "db"]),
             Route::DeleteRange => Some(DELETE_RANGE_PARAMETERS),
             Route::Batch | Route::Transaction => Some(BATCH_PARAMETERS),
             Route::NodeRemove(_) => Some(&["timeout", "force", "allow_degraded", "dry_run"]),

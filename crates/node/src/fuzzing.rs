@@ -40,6 +40,7 @@ pub fn report_seed() -> Bytes {
         unsure: Vec::new(),
         probes: Some(Default::default()),
         usage: Default::default(),
+        indexes: [((Default::default(), "index".into()), Default::default())].into(),
         waiting_copies: vec![WaitingCopy { group: GroupId(1), missing_bytes: 7, old_rows: None }],
         has_damaged_table: true,
         hot_keys: Default::default(),

@@ -1,5 +1,6 @@
 //! All integration tests of this crate, in one program: linking each file separately takes much
 //! longer.
 
+mod indexes;
 mod recovery;
 mod scan;

@@ -5,6 +5,7 @@
 use crate::copies::WaitingCopy;
 use crate::databases::UsageReport;
 use crate::probes::Probes;
+use crate::status::IndexReport;
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use flotilla_types::wire::{DecodeError, decode_with_format, encode_with_format};
@@ -32,6 +33,8 @@ const FORMAT_WITH_LOOP_DELAY: u8 = 15;
 /// Precedes [`Report::waiting_copies`] and [`Report::has_damaged_table`], which a report of another
 /// format follows. Needs `Feature::SizedCopies`.
 const FORMAT_WITH_COPIES: u8 = 16;
+/// Precedes [`Report::indexes`], which a report of another format follows. Needs `Feature::Search`.
+const FORMAT_WITH_INDEXES: u8 = 17;
 
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Report {
@@ -67,6 +70,9 @@ pub struct Report {
     /// A node announces only one reason for being degraded, and others can hide this one.
     #[borsh(skip)]
     pub has_damaged_table: bool,
+    /// Summed over the shards that the node leads.
+    #[borsh(skip)]
+    pub indexes: IndexReport,
 }
 
 /// A key with much of the load of its slot.
@@ -315,6 +321,22 @@ pub struct ScrubReport {
 
 impl Report {
     pub fn encode(&self) -> Bytes {
+        let rest = self.encode_without_indexes();
+        if self.indexes.is_empty() {
+            return rest;
+        }
+        encode_with_format(FORMAT_WITH_INDEXES, &(&self.indexes, rest))
+    }
+
+    pub fn decode(bytes: Bytes) -> Result<Report, DecodeError> {
+        if bytes.first() != Some(&FORMAT_WITH_INDEXES) {
+            return Report::decode_without_indexes(bytes);
+        }
+        let (indexes, rest) = decode_with_format(FORMAT_WITH_INDEXES, "report", bytes)?;
+        Ok(Report { indexes, ..Report::decode_without_indexes(rest)? })
+    }
+
+    fn encode_without_indexes(&self) -> Bytes {
         let rest = self.encode_without_copies();
         if self.waiting_copies.is_empty() && !self.has_damaged_table {
             return rest;
@@ -325,7 +347,7 @@ impl Report {
         )
     }
 
-    pub fn decode(bytes: Bytes) -> Result<Report, DecodeError> {
+    fn decode_without_indexes(bytes: Bytes) -> Result<Report, DecodeError> {
         if bytes.first() != Some(&FORMAT_WITH_COPIES) {
             return Report::decode_without_copies(bytes);
         }
@@ -454,6 +476,7 @@ mod tests {
             is_restoring: false,
         };
         Report {
+            indexes: IndexReport::new(),
             usage: UsageReport::default(),
             waiting_copies: Vec::new(),
             has_damaged_table: false,

@@ -208,7 +208,7 @@ impl Request {
         matches!(self, Request::WriteShard(_, step) if matches!(**step, ShardWrite::Session(_)))
     }
 
-    /// Whether it belongs to a restore or a copy, which can wait for space.
+    /// Whether it belongs to a restore, a copy or an index, which can wait for space.
     pub fn copies_rows(&self) -> bool {
         let Request::WriteShard(_, step) = self else { return false };
         match &**step {
@@ -216,6 +216,7 @@ impl Request {
             ShardWrite::Migrate(MigrationStep::Load(page)) => {
                 matches!(page.end, PageEnd::Copied(..))
             }
+            ShardWrite::Index(step) => step.adds_rows(),
             _ => false,
         }
     }

@@ -4,6 +4,7 @@
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
+use flotilla_types::index::IndexId;
 use flotilla_types::{Key, Slots, Space};
 
 /// The leader chooses it. So a request that arrives twice cannot replace a view.
@@ -28,6 +29,7 @@ pub enum SearchRead {
     /// The first round: takes a linearizable view. With a hold, writes in the scope wait from now
     /// until the second round.
     Open {
+        index: IndexId,
         scope: Scope,
         hold: Option<HoldId>,
         lifetime_ms: u32,
@@ -48,6 +50,8 @@ pub enum SearchRead {
         hold: Option<HoldId>,
         view: Option<ViewId>,
     },
+    /// An index was created or dropped, so the leader should read the definitions.
+    Review,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
@@ -78,7 +82,7 @@ impl SearchRead {
     pub fn scope(&self) -> Option<&Scope> {
         match self {
             SearchRead::Open { scope, .. } | SearchRead::Check { scope, .. } => Some(scope),
-            SearchRead::Evaluate { .. } | SearchRead::Close { .. } => None,
+            SearchRead::Evaluate { .. } | SearchRead::Close { .. } | SearchRead::Review => None,
         }
     }
 
@@ -87,7 +91,7 @@ impl SearchRead {
         let prefixes = self.scope().into_iter().flat_map(|scope| &scope.prefixes);
         let task_bytes = match self {
             SearchRead::Check { task, .. } | SearchRead::Evaluate { task, .. } => task.len(),
-            SearchRead::Open { .. } | SearchRead::Close { .. } => 0,
+            SearchRead::Open { .. } | SearchRead::Close { .. } | SearchRead::Review => 0,
         };
         task_bytes + prefixes.map(Bytes::len).sum::<usize>()
     }

@@ -40,6 +40,8 @@ pub struct NodeStats {
     /// Times that a leader here held back writers for searches, and for how long.
     pub search_holds: u64,
     pub search_hold_micros: u64,
+    /// Rows that the steps of searches have read here.
+    pub search_rows_read: u64,
     pub watch_requests: u64,
     pub history_bytes: u64,
     /// The restore point of the last complete backup; 0 if there is none.

@@ -14,6 +14,7 @@ use crate::databases::{Candidate, DatabaseStep};
 use crate::home::HomeOfKeys;
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::{Bytes, BytesMut};
+use flotilla_types::index::{IndexStep, IndexUpdate};
 use flotilla_types::wire::{DecodeError, Reader, Write};
 use flotilla_types::{GroupId, Key, NodeId, OperationResult, Slots, Transaction};
 use std::time::Duration;
@@ -66,6 +67,8 @@ pub enum ShardWrite {
     Session(SessionStep),
     /// Needs `Feature::DatabaseSettings`.
     Database(DatabaseStep),
+    /// Needs `Feature::Search`.
+    Index(IndexStep),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
@@ -180,6 +183,8 @@ pub enum ShardReply {
     /// That clock, the home of the offered keys, and those that had one before.
     Home(Age, Box<HomeOfKeys>),
     Search(SearchReply),
+    /// What the indexer has read. It does not leave its node.
+    IndexUpdates(Vec<IndexUpdate>),
 }
 
 /// Whether the checks of a part hold, and the results of each branch that may still run.
@@ -220,6 +225,7 @@ impl ShardWrite {
             | ShardWrite::Restore(_)
             | ShardWrite::Session(_)
             | ShardWrite::Database(_)
+            | ShardWrite::Index(_)
             | ShardWrite::Migrate(_) => None,
         }
     }
@@ -233,6 +239,7 @@ impl ShardWrite {
             ShardWrite::Migrate(MigrationStep::Load(page)) => page.bytes(),
             ShardWrite::Forget(ids) | ShardWrite::Fence(ids) => ids.len() * ID_BYTES,
             ShardWrite::Session(step) => step.bytes(),
+            ShardWrite::Index(step) => step.bytes(),
             ShardWrite::Database(step) => {
                 ID_BYTES
                     + step.evicted_keys().map(|key| ID_BYTES + key.as_bytes().len()).sum::<usize>()

@@ -5,7 +5,6 @@
 //! these slots are read again. So keys may repeat, but none is missed.
 
 use crate::Service;
-use crate::search::definitions;
 use flotilla_api::http::TIMEOUT_DEFAULT;
 use flotilla_api::redis::{OUTCOME_UNKNOWN, Pattern, Value};
 use flotilla_commands::KeyspaceCommand;
@@ -14,6 +13,7 @@ use flotilla_gateway::{Gateway, requests};
 use flotilla_protocol::request::Failure;
 use flotilla_protocol::scan::{ITEM_BYTES, ScanItem};
 use flotilla_protocol::transaction::CURSOR_BITS;
+use flotilla_search::Definition;
 use flotilla_types::{
     Feature, Key, KeyRange, Purpose, SLOT_COUNT, ShardId, Slot, Slots, Space, ValueType,
 };
@@ -64,7 +64,7 @@ pub(crate) async fn run(
         KeyspaceCommand::Count => count(database, service).await,
         KeyspaceCommand::CountInSlot(slot) => count_in_slot(database, slot, service).await,
         KeyspaceCommand::FlushDatabase => {
-            return flush_with_indexes(definitions::range_of(database), [database], service).await;
+            return flush_with_indexes(Definition::range_of(database), [database], service).await;
         }
         KeyspaceCommand::FlushAll => {
             let indexes = KeyRange::of_purpose(Purpose::Index);

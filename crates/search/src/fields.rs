@@ -23,7 +23,8 @@ enum Values<'a> {
     Strings(Vec<&'a [u8]>),
     Numbers(Vec<f64>),
     Places(Vec<Place>),
-    Vectors(Vec<Vec<f64>>),
+    /// Packed as in a query.
+    Vectors(Vec<Cow<'a, [u8]>>),
 }
 
 impl<'a> Fields<'a> {
@@ -63,7 +64,7 @@ impl<'a> Fields<'a> {
         if let Some(Values::Places(places)) = self.values(field) { places } else { &[] }
     }
 
-    pub(crate) fn vectors(&self, field: usize) -> &[Vec<f64>] {
+    pub(crate) fn vectors(&self, field: usize) -> &[Cow<'a, [u8]>] {
         if let Some(Values::Vectors(vectors)) = self.values(field) { vectors } else { &[] }
     }
 
@@ -136,7 +137,8 @@ impl<'a> Values<'a> {
             Kind::Tag { .. } | Kind::Text { .. } => Values::Strings(vec![bytes]),
             Kind::Numeric => Values::Numbers(vec![parse_number(bytes)?]),
             Kind::Geo => Values::Places(vec![Place::parse(bytes)?]),
-            Kind::Vector(format) => Values::Vectors(vec![format.decode(bytes)?]),
+            Kind::Vector(format) if bytes.len() != format.blob_bytes() => return None,
+            Kind::Vector(_) => Values::Vectors(vec![bytes.into()]),
         })
     }
 
@@ -170,13 +172,10 @@ fn is_vector(items: &[Value], kind: &Kind) -> bool {
     matches!(kind, Kind::Vector(_)) && items.first().and_then(number).is_some()
 }
 
-fn vector(value: &Value, format: &VectorFormat) -> Option<Vec<f64>> {
-    match value {
-        Value::Array(items) if items.len() == format.dimensions => {
-            items.iter().map(|item| Some(format.precision.round(number(item)?))).collect()
-        }
-        _ => None,
-    }
+fn vector(value: &Value, format: &VectorFormat) -> Option<Cow<'static, [u8]>> {
+    let Value::Array(items) = value else { return None };
+    let numbers: Vec<f64> = items.iter().map(number).collect::<Option<_>>()?;
+    format.pack(&numbers).map(Cow::Owned)
 }
 
 fn string(value: &Value) -> Option<&[u8]> {

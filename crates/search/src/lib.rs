@@ -12,19 +12,23 @@
 //! | `document`, `hash`, `fields` | a stored value; the pages of a hash; the values of its fields |
 //! | `text`, `place`, `vector` | words and their stems; distances on Earth, and between vectors |
 //! | `score`, `ranking`, `content` | BM25; sorting and paging; the values in a reply |
-//! | `task` | the steps that a shard's leader runs |
+//! | `rows`, `task` | what a shard's leader reads; the steps that it runs |
+//! | `definition`, `index` | the row that defines an index; the rows that propose its candidates |
 
 mod arguments;
 mod content;
+mod definition;
 mod document;
 mod error;
 mod fields;
 mod hash;
+mod index;
 pub mod limits;
 mod place;
 mod query;
 mod ranking;
 mod request;
+mod rows;
 mod schema;
 mod score;
 mod task;
@@ -34,13 +38,14 @@ mod text;
 mod vector;
 
 pub use content::Content;
+pub use definition::Definition;
 pub use error::{Error, GUIDE};
 pub use hash::WantedPage;
-pub use ranking::{Hit, Ranking, SortValue};
+pub use index::{TERM_RULES, Work, audit, next_updates};
+pub use ranking::{Hit, Horizon, Ranking, SortValue};
 pub use request::Search;
+pub use rows::{IndexVisitor, Listing, Rows};
 pub use schema::{Field, Kind, Schema};
 pub use score::Statistics;
-pub use task::{
-    Answer, Changes, Listing, Output, Rejection, Rows, Scan, Scanned, Step, Task, Write,
-};
+pub use task::{Answer, Changes, Cursor, Output, Rejection, Scan, Scanned, Step, Task, Write};
 pub use vector::{Metric, Precision, VectorFormat};

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+pub const NAME_BYTES_MAX: usize = 1_024;
 /// The arguments of `FT.CREATE`. Each step of a search carries them.
 pub const DEFINITION_BYTES_MAX: usize = 64 << 10;
 pub const PREFIXES_MAX: usize = 64;

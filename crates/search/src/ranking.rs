@@ -15,7 +15,7 @@ pub struct Hit {
     pub version: Version,
     pub score: f64,
     /// From the vector of `KNN`; 0 without one.
-    pub(crate) distance: f64,
+    pub distance: f64,
     /// `None` without `SORTBY`, or if the document lacks that field.
     pub sort_value: Option<SortValue>,
 }
@@ -25,6 +25,13 @@ pub enum SortValue {
     /// Never NaN.
     Number(f64),
     String(Vec<u8>),
+}
+
+/// The last of the matches that `KNN` has chosen so far. No farther one can be a result.
+#[derive(Clone, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
+pub struct Horizon {
+    distance: f64,
+    key: Key,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,6 +51,7 @@ pub struct Ranking {
     count: usize,
     /// With `KNN`, so many matches are chosen by their distance before they are sorted.
     nearest: Option<usize>,
+    horizon: Option<Horizon>,
     hits: Vec<Hit>,
     bytes: usize,
 }
@@ -75,10 +83,29 @@ impl Order {
 impl Ranking {
     pub(crate) fn new(order: Order, page: std::ops::Range<usize>, nearest: Option<usize>) -> Self {
         let (offset, count) = (page.start, page.len());
-        Ranking { order, offset, count, nearest, hits: Vec::new(), bytes: 0 }
+        Ranking { order, offset, count, nearest, horizon: None, hits: Vec::new(), bytes: 0 }
+    }
+
+    pub(crate) fn within(self, horizon: Option<Horizon>) -> Ranking {
+        Ranking { horizon, ..self }
+    }
+
+    pub fn horizon(&mut self) -> Option<Horizon> {
+        self.nearest?;
+        self.drop_surplus();
+        self.horizon.clone()
+    }
+
+    /// Whether a match is within the horizon.
+    pub(crate) fn may_add(&self, distance: f64, key: &[u8]) -> bool {
+        let is_before = |last: &Horizon| (distance, key) < (last.distance, last.key.as_bytes());
+        self.horizon.as_ref().is_none_or(is_before)
     }
 
     pub fn add(&mut self, hit: Hit) {
+        if !self.may_add(hit.distance, hit.key.as_bytes()) {
+            return;
+        }
         self.bytes += hit.bytes();
         self.hits.push(hit);
         if self.hits.len() > 2 * self.capacity() {
@@ -110,16 +137,21 @@ impl Ranking {
     }
 
     fn capacity(&self) -> usize {
-        if self.count == 0 { 0 } else { self.nearest.unwrap_or(self.offset + self.count) }
+        self.nearest.unwrap_or(if self.count == 0 { 0 } else { self.offset + self.count })
     }
 
     fn drop_surplus(&mut self) {
         let capacity = self.capacity();
-        if self.hits.len() <= capacity {
+        if self.hits.len() < capacity {
             return;
         }
-        let order = if self.nearest.is_some() { Order::Distance } else { self.order };
-        self.hits.select_nth_unstable_by(capacity, |a, b| order.compare(a, b));
+        if let Some(last) = capacity.checked_sub(1) {
+            let order = if self.nearest.is_some() { Order::Distance } else { self.order };
+            let (_, last, _) = self.hits.select_nth_unstable_by(last, |a, b| order.compare(a, b));
+            if self.nearest.is_some() {
+                self.horizon = Some(Horizon { distance: last.distance, key: last.key.clone() });
+            }
+        }
         self.bytes -= self.hits.drain(capacity..).map(|hit| hit.bytes()).sum::<usize>();
     }
 }

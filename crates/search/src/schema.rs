@@ -9,7 +9,7 @@ use crate::limits::{DEFINITION_BYTES_MAX, FIELDS_MAX, PREFIXES_MAX};
 use crate::text::Stopwords;
 use crate::{Error, VectorFormat};
 use bytes::Bytes;
-use flotilla_types::{KEY_BYTES_MAX, ValueType};
+use flotilla_types::{KEY_BYTES_MAX, Key, KeyRange, Space, ValueType};
 
 const KINDS: [&str; 6] = ["TAG", "NUMERIC", "TEXT", "GEO", "VECTOR", "GEOSHAPE"];
 
@@ -91,6 +91,18 @@ impl Schema {
         prefixes.sort_unstable();
         prefixes.dedup_by(|longer, shorter| longer.starts_with(shorter));
         prefixes
+    }
+
+    /// The keys under the prefixes that follow this one, in order.
+    pub(crate) fn ranges_after(&self, database: Space, after: Option<&Key>) -> Vec<KeyRange> {
+        let rest_of = |prefix: &Bytes| {
+            let range = KeyRange::of_prefix(prefix).in_space(database);
+            match after {
+                Some(key) => range.intersection(&range.behind(key.as_bytes())),
+                None => range,
+            }
+        };
+        self.distinct_prefixes().iter().map(rest_of).filter(|range| !range.is_empty()).collect()
     }
 
     /// `None` unless the definition has its own list.

@@ -19,6 +19,14 @@ pub struct VectorFormat {
     pub tuning: Vec<(String, Bytes)>,
 }
 
+/// The vector with which a query compares those of documents.
+#[derive(Debug)]
+pub(crate) struct QueryVector {
+    numbers: Vec<f64>,
+    /// Its product with itself.
+    square: f64,
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Precision {
     Float32,
@@ -76,48 +84,101 @@ impl VectorFormat {
         }
     }
 
-    /// Reads little-endian numbers. `None` if the length is wrong.
-    pub(crate) fn decode(&self, blob: &[u8]) -> Option<Vec<f64>> {
-        if blob.len() != self.blob_bytes() {
+    /// As little-endian numbers. `None` unless there is one for each dimension.
+    pub fn pack(&self, numbers: &[f64]) -> Option<Vec<u8>> {
+        if numbers.len() != self.dimensions {
             return None;
         }
         Some(match self.precision {
             Precision::Float32 => {
-                blob.as_chunks().0.iter().map(|bytes| f32::from_le_bytes(*bytes).into()).collect()
+                numbers.iter().flat_map(|one| (*one as f32).to_le_bytes()).collect()
             }
-            Precision::Float64 => {
-                blob.as_chunks().0.iter().map(|bytes| f64::from_le_bytes(*bytes)).collect()
-            }
+            Precision::Float64 => numbers.iter().flat_map(|one| one.to_le_bytes()).collect(),
         })
     }
 
+    /// `None` if the length is wrong.
+    pub(crate) fn decode(&self, packed: &[u8]) -> Option<QueryVector> {
+        if packed.len() != self.blob_bytes() {
+            return None;
+        }
+        let numbers: Vec<f64> = match self.precision {
+            Precision::Float32 => packed.as_chunks().0.iter().map(from_32_bits).collect(),
+            Precision::Float64 => packed.as_chunks().0.iter().map(from_64_bits).collect(),
+        };
+        let [square, _] = sums_of(self.precision, Metric::InnerProduct, packed, &numbers);
+        Some(QueryVector { numbers, square })
+    }
+
     /// Never NaN: such a vector is infinitely far from all others.
-    pub(crate) fn distance(&self, a: &[f64], b: &[f64]) -> f64 {
-        let product = |a, b| sum(a, b, |x, y| x * y);
+    pub(crate) fn distance(&self, packed: &[u8], query: &QueryVector) -> f64 {
+        let [sum, own_square] = sums_of(self.precision, self.metric, packed, &query.numbers);
         let distance = match self.metric {
-            Metric::L2 => sum(a, b, |x, y| (x - y) * (x - y)),
-            Metric::InnerProduct => 1.0 - product(a, b),
-            Metric::Cosine => match (product(a, a) * product(b, b)).sqrt() {
+            Metric::L2 => sum,
+            Metric::InnerProduct => 1.0 - sum,
+            Metric::Cosine => match (own_square * query.square).sqrt() {
                 0.0 => 1.0,
-                lengths => (1.0 - product(a, b) / lengths).clamp(0.0, 2.0),
+                lengths => (1.0 - sum / lengths).clamp(0.0, 2.0),
             },
         };
         if distance.is_nan() { f64::INFINITY } else { self.precision.round(distance) }
     }
 }
 
-fn sum(a: &[f64], b: &[f64], term: impl Fn(f64, f64) -> f64) -> f64 {
+/// The sum that the metric needs. For a cosine, also the square of the packed vector.
+///
+/// The processor gets its widest instructions. None of them changes the order of the operations.
+#[multiversion::multiversion(targets("x86_64+avx2"))]
+fn sums_of(precision: Precision, metric: Metric, packed: &[u8], query: &[f64]) -> [f64; 2] {
+    portable_sums(precision, metric, packed, query)
+}
+
+#[inline(always)]
+fn portable_sums(precision: Precision, metric: Metric, packed: &[u8], query: &[f64]) -> [f64; 2] {
+    match precision {
+        Precision::Float32 => sums_by_metric(metric, packed.as_chunks().0, from_32_bits, query),
+        Precision::Float64 => sums_by_metric(metric, packed.as_chunks().0, from_64_bits, query),
+    }
+}
+
+#[inline(always)]
+fn sums_by_metric<T>(
+    metric: Metric,
+    own: &[T],
+    read: impl Fn(&T) -> f64,
+    query: &[f64],
+) -> [f64; 2] {
+    let product = |x: &T, y| read(x) * y;
+    match metric {
+        Metric::L2 => [sum(own, query, |x, y| (read(x) - y) * (read(x) - y)), 0.0],
+        Metric::InnerProduct => [sum(own, query, product), 0.0],
+        Metric::Cosine => [sum(own, query, product), sum(own, query, |x, _| read(x) * read(x))],
+    }
+}
+
+#[inline(always)]
+fn sum<T>(a: &[T], b: &[f64], term: impl Fn(&T, f64) -> f64) -> f64 {
     assert_eq!(a.len(), b.len(), "both vectors have the dimensions of their field");
     let (a_chunks, a_rest) = a.as_chunks::<LANES>();
     let (b_chunks, b_rest) = b.as_chunks::<LANES>();
     let mut sums = [0.0; LANES];
     for (a, b) in a_chunks.iter().zip(b_chunks) {
         for lane in 0..LANES {
-            sums[lane] += term(a[lane], b[lane]);
+            sums[lane] += term(&a[lane], b[lane]);
         }
     }
-    let rest = a_rest.iter().zip(b_rest).map(|(x, y)| term(*x, *y));
+    let rest = a_rest.iter().zip(b_rest).map(|(x, y)| term(x, *y));
     sums.into_iter().chain(rest).sum()
+}
+
+#[inline(always)]
+fn from_32_bits(bytes: &[u8; 4]) -> f64 {
+    f32::from_le_bytes(*bytes).into()
+}
+
+#[inline(always)]
+fn from_64_bits(bytes: &[u8; 8]) -> f64 {
+    f64::from_le_bytes(*bytes)
 }
 
 fn parse_dimensions(word: &[u8]) -> Result<usize, Error> {
@@ -167,6 +228,41 @@ impl Metric {
             "IP" => Ok(Metric::InnerProduct),
             "COSINE" => Ok(Metric::Cosine),
             _ => Err(invalid("DISTANCE_METRIC", word, "L2, IP or COSINE")),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use flotilla_types::Rng;
+
+    /// The order of all additions is part of the result, so this one spells it out.
+    fn reference_sum(terms: &[f64]) -> f64 {
+        let whole = terms.len() / LANES * LANES;
+        let lane = |lane| terms[..whole].iter().skip(lane).step_by(LANES).fold(0.0, |a, b| a + b);
+        (0..LANES).map(lane).chain(terms[whole..].iter().copied()).sum()
+    }
+
+    #[test]
+    fn sums_have_the_same_bits_with_and_without_vector_instructions() {
+        let mut rng = Rng::new(1);
+        for dimensions in [1, 7, 8, 9, 384, 1_537] {
+            let mut number = || (rng.next_u64() as i32 as f32 / 3e5).into();
+            let own: Vec<f64> = (0..dimensions).map(|_| number()).collect();
+            let query: Vec<f64> = (0..dimensions).map(|_| number()).collect();
+            let products: Vec<f64> = own.iter().zip(&query).map(|(x, y)| x * y).collect();
+            for precision in [Precision::Float32, Precision::Float64] {
+                for metric in [Metric::L2, Metric::InnerProduct, Metric::Cosine] {
+                    let tuning = Vec::new();
+                    let format =
+                        VectorFormat { precision, dimensions, metric, algorithm: "FLAT", tuning };
+                    let packed = format.pack(&own).unwrap();
+                    let chosen = sums_of(precision, metric, &packed, &query);
+                    assert_eq!(chosen, portable_sums(precision, metric, &packed, &query));
+                    assert!(metric == Metric::L2 || chosen[0] == reference_sum(&products));
+                }
+            }
         }
     }
 }

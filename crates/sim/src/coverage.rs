@@ -62,6 +62,8 @@ flotilla_types::listed_enum! {
         Eviction,
         /// A search returned a state of its index.
         Search,
+        /// A search had the same result with and without complete index rows.
+        IndexRows,
         /// A node answered a forwarded request.
         Forward,
         /// A leader read entries from its disk for a follower.

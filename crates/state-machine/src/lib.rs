@@ -28,6 +28,7 @@ pub use apply::removals::REMOVALS_MAX;
 pub use apply::row_reader::Prefetcher;
 pub use apply::{Applier, ApplyError, GroupApplied, GroupApply, StateMachineFaults, StopReason};
 pub use format::entry::{ENTRY_BYTES_MAX, ENTRY_KEYS_MAX, Item, MutationBatch, Mutations};
+pub use format::index_rows::read_indexes;
 pub use format::snapshot::{ChunkError, ROW_OVERHEAD, SnapshotReader};
 pub use format::state::{DIGEST_EVERY, GENESIS_START, ReplicaState};
 pub use maintenance::generation::{InstallError, SWEEP_BYTES};

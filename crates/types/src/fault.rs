@@ -219,6 +219,10 @@ crate::listed_enum! {
         SearchComparesResults,
         /// A search checks the new values of writes, but not the ones that they replace.
         SearchChecksOnlyNewValues,
+        /// A write that replaces a value does not mark its key for the indexer.
+        RewriteNotMarked,
+        /// The indexer leaves the terms of a key's earlier value.
+        StaleTermsKept,
         /// The store of one replica loses a row. Not a bug of the node, which must repair it.
         RowLost,
         /// A row of one replica and its checksum change. The node must repair this too.

@@ -16,6 +16,7 @@ mod field_times;
 pub mod float;
 mod id;
 mod id_map;
+pub mod index;
 mod key;
 mod key_head;
 mod key_range;

@@ -26,12 +26,13 @@ const DEPENDENCIES: &[(&str, &str)] = &[
     ("state-machine", "types storage protocol control"),
     ("input", "types api commands feed"),
     ("node", "types search consensus storage protocol control state-machine"),
-    ("redis", "types api search protocol commands gateway executor feed"),
+    ("searcher", "types api search protocol gateway executor"),
+    ("redis", "types api search protocol commands gateway executor feed searcher"),
     ("host", "types storage protocol node"),
     (
         "sim",
-        "types api storage protocol commands control gateway executor feed state-machine node \
-         redis",
+        "types api storage search protocol commands control gateway executor feed state-machine \
+         node redis",
     ),
     ("config", "types api client protocol commands control executor node host"),
     ("load", "types api client protocol host"),
@@ -44,8 +45,8 @@ const DEPENDENCIES: &[(&str, &str)] = &[
     ("listener", "types protocol commands gateway node redis host config network runtime"),
     (
         "http",
-        "types api protocol commands control gateway executor feed host config network runtime \
-         listener",
+        "types api search protocol commands control gateway executor feed searcher host config \
+         network runtime listener",
     ),
     (
         "redis-listener",

@@ -30,7 +30,7 @@ const DETERMINISTIC: &[&str] = &[
     "storage",
 ];
 /// These must be deterministic too, but they have futures.
-const CLIENTS_OF_A_NODE: &[&str] = &["gateway", "feed", "executor", "redis"];
+const CLIENTS_OF_A_NODE: &[&str] = &["gateway", "feed", "executor", "searcher", "redis"];
 /// Files of these crates that may use files and threads. `memtable.rs` and `overlay.rs` have hash
 /// maps, whose order nothing depends on.
 const EXCEPTIONS: &[&str] = &[

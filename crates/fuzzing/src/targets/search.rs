@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use flotilla_search::{Answer, Changes, Listing, Rows, Scan, Schema, Statistics, Step, Task};
+use flotilla_types::index::IndexId;
 use flotilla_types::{Key, KeyHead, KeyRange, Space, Stored, Tag, ValueType, Version};
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -41,6 +42,7 @@ fn run(definition: &[u8], search: &[u8], tag: Tag, value: &[u8]) {
     let rows = OneRow(key.clone(), Stored { head, value: Bytes::copy_from_slice(value) });
     let answer_to = |step| {
         let task = Task {
+            index: IndexId::default(),
             database: Space::DEFAULT,
             definition: words(definition),
             search: words(search),

@@ -10,6 +10,7 @@ mod dashboard;
 mod databases;
 mod delete_range;
 mod functions;
+mod indexes;
 pub mod join;
 mod join_tokens;
 mod monitoring;
@@ -24,6 +25,7 @@ mod watch;
 mod write;
 
 pub(super) use dashboard::DashboardFile;
+pub(super) use indexes::SEARCH_PARAMETERS;
 pub use join_tokens::join_tokens_json;
 
 pub(super) use watch::parse_filter;
@@ -57,6 +59,14 @@ pub(super) async fn respond(
         Route::LibraryGet(name) => Box::pin(functions::get(request, name)).await,
         Route::LibraryPut(name) => Box::pin(functions::put(request, name, body)).await,
         Route::LibraryDelete(name) => Box::pin(functions::delete(request, name)).await,
+        Route::Indexes => Box::pin(indexes::list(request)).await,
+        Route::IndexGet(name) => Box::pin(indexes::get(request, name)).await,
+        Route::IndexPut(name) => Box::pin(indexes::put(request, name, body)).await,
+        Route::IndexDelete(name) => Box::pin(indexes::delete(request, name)).await,
+        Route::Search(name) => Box::pin(indexes::search(request, name)).await,
+        Route::SearchWithBody(name) => {
+            Box::pin(indexes::search_with_body(request, name, body)).await
+        }
         Route::Batch => Box::pin(batch::batch(request, body)).await,
         Route::Transaction => Box::pin(transaction::transaction(request, body)).await,
         Route::Watch => Box::pin(watch::watch(request)).await,

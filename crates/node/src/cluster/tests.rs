@@ -86,6 +86,7 @@ impl TestCluster {
     fn hear(&mut self, node: u64, led: IdMap<GroupId, GroupReport>) {
         let report = Report {
             usage: Default::default(),
+            indexes: Default::default(),
             waiting_copies: Vec::new(),
             has_damaged_table: false,
             probes: None,

@@ -57,12 +57,16 @@ impl Node {
             FollowUp::Answered { task, reply, .. } if shards.has_database_task(task) => {
                 shards.handle_database_reply(task, reply, cx, turn)
             }
+            FollowUp::Answered { task, reply, .. } if shards.has_index_task(task) => {
+                shards.handle_index_reply(task, reply, cx, turn)
+            }
             FollowUp::Answered { task, participant, reply } => {
                 self.coordinator.handle_reply(task, participant, reply, cx, turn)
             }
             FollowUp::Moved { waiter, request, released } => {
                 self.handle_moved(waiter, request, released)
             }
+            FollowUp::SlotsReleased(number) => _ = self.note_released(number),
             FollowUp::Finish(id, participants) => {
                 self.coordinator.finish(id, participants, cx, turn)
             }

@@ -5,6 +5,7 @@ use crate::cluster::recovery::RecoverRequest;
 use crate::turn::effect::{ReplyTo, Waiter};
 use flotilla_protocol::admin::{AdminAction, AdminRequest};
 use flotilla_protocol::message::PeerMessage;
+use flotilla_protocol::migration::Migration;
 use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
 use flotilla_protocol::terms::{PackedTerms, Terms};
 use flotilla_protocol::transaction::ShardWrite;
@@ -122,19 +123,23 @@ impl Node {
         }
     }
 
+    /// Routes the slots of this migration to its target, before the control state says so.
+    pub(super) fn note_released(&mut self, number: u64) -> Option<Migration> {
+        let cx = &mut self.cx;
+        let mut migrations = cx.control.layout.migrations.iter().map(|record| record.migration);
+        let migration = migrations.find(|migration| migration.number == number)?;
+        let (owner, _) = cx.slots.find(Slot(migration.slots.start));
+        if owner == migration.source {
+            Arc::make_mut(&mut cx.slots).assign(migration.slots, migration.target);
+        }
+        Some(migration)
+    }
+
     /// Sends a request to the new owner of its slots: at once if that is known, otherwise with the
     /// next tick.
     pub(super) fn handle_moved(&mut self, mut waiter: Waiter, request: Request, released: u64) {
+        let migration = self.note_released(released);
         let Node { cx, turn, .. } = self;
-        let mut migrations = cx.control.layout.migrations.iter().map(|record| record.migration);
-        let migration = migrations.find(|migration| migration.number == released);
-        if let Some(migration) = migration {
-            let (owner, _) = cx.slots.find(Slot(migration.slots.start));
-            if owner == migration.source {
-                Arc::make_mut(&mut cx.slots).assign(migration.slots, migration.target);
-            }
-        }
-
         let is_local = matches!(waiter.to, ReplyTo::Local(_));
         let has_time = waiter.expires > cx.now.instant + 2 * super::TICK;
         let retry =

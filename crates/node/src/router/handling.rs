@@ -100,6 +100,7 @@ impl Handling {
             | ShardWrite::Fence(_)
             | ShardWrite::Restore(_)
             | ShardWrite::Database(_)
+            | ShardWrite::Index(_)
             | ShardWrite::Migrate(_) => STEP,
         }
     }

@@ -2,8 +2,8 @@
 //!
 //! A scan returns one page. This node asks each node that leads shards of the range for its part,
 //! and merges the parts. If a shard has another leader by then, it is asked for again: a scan is a
-//! read, so that is safe. Each shard is in exactly one place: not asked for yet, in a part in
-//! progress, or answered.
+//! read, so that is safe. Each slot is in exactly one place: not asked for yet, in a part in
+//! progress, answered, or moved to a shard that the next tick looks up.
 //!
 //! A page shows each shard at one moment after the request began. The next page is a new scan:
 //! cursors have no view of the store, so slow clients cost nothing here.
@@ -15,7 +15,7 @@ use super::{Hop, Local, Router, merge};
 use crate::turn::effect::Waiter;
 use crate::turn::{Context, FollowUp, PartId, ScanPartRequest, Turn};
 use flotilla_protocol::message::{PeerMessage, ScanForward};
-use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
+use flotilla_protocol::request::{Failure, FailureReason, Reply};
 use flotilla_protocol::scan::{PageFill, ScanChunk, ScanItem, ScanPart, ScanRequest};
 use flotilla_types::{Feature, GroupId, IdMap, IdSet, Instant, NodeId, Slots};
 use std::collections::{BTreeMap, VecDeque};
@@ -49,8 +49,13 @@ pub(super) struct Scans {
 struct Scan {
     waiter: Waiter,
     request: ScanRequest,
-    /// What each shard owned at the start. If one has lost slots since, the scan starts over.
+    /// What each shard was last asked for, or will be.
     slots: IdMap<GroupId, Slots>,
+    /// Slots whose shard has lost some of them.
+    moved: Vec<Slots>,
+    /// After a move, each shard gets its own part. A move fails a whole part, and in a series of
+    /// splits, some shard of a node may have moved in each round trip.
+    has_met_move: bool,
     /// Shards that must be asked for, and the earliest time for that.
     open: IdMap<GroupId, Instant>,
     /// The number of parts in progress.
@@ -127,6 +132,9 @@ impl Scans {
         {
             return Failure::no_leader(*group);
         }
+        if self.running.get(&number).is_some_and(|scan| !scan.moved.is_empty()) {
+            return Failure::moved(0);
+        }
         let detail = match self.asked.values().find(|asked| asked.scan == number) {
             Some(asked) => {
                 let name = cx.control.name_of(asked.node);
@@ -145,6 +153,30 @@ impl Scans {
             let Some(scan) = self.running.get_mut(&scan) else { continue };
             scan.end_part();
             scan.open.extend(groups.into_iter().map(|group| (group, Instant::ZERO)));
+        }
+    }
+
+    /// Opens the present shards of the slots that have moved. A shard has one request at a time.
+    fn reopen_moved(&mut self, number: u64, cx: &Context) {
+        let Some(scan) = self.running.get_mut(&number) else { return };
+        let dropped = scan.open.keys().filter(|group| cx.control.is_dropped(**group));
+        for group in Vec::from_iter(dropped.copied()) {
+            scan.open.remove(&group);
+            scan.moved.push(scan.slots[&group]);
+        }
+        let is_asked = |group| {
+            self.asked.values().any(|asked| asked.scan == number && asked.groups.contains(&group))
+        };
+        for range in std::mem::take(&mut scan.moved) {
+            for (shard, slots) in cx.slots.parts_of(range) {
+                let group = shard.group();
+                if scan.open.contains_key(&group) || is_asked(group) {
+                    scan.moved.push(slots);
+                } else {
+                    scan.slots.insert(group, slots);
+                    scan.open.insert(group, Instant::ZERO);
+                }
+            }
         }
     }
 
@@ -206,7 +238,17 @@ impl Router {
             cx.slots.parts_of(desired).map(|(shard, slots)| (shard.group(), slots)).collect();
         let open = slots.keys().map(|group| (*group, Instant::ZERO)).collect();
         let number = turn.next_number();
-        let scan = Scan { waiter, request, slots, open, parts: 0, chunks: Vec::new(), bytes: 0 };
+        let scan = Scan {
+            waiter,
+            request,
+            slots,
+            moved: Vec::new(),
+            has_met_move: false,
+            open,
+            parts: 0,
+            chunks: Vec::new(),
+            bytes: 0,
+        };
         self.scans.running.insert(number, scan);
         self.ask_for_parts(number, local, cx, turn);
     }
@@ -216,12 +258,7 @@ impl Router {
         let Some(scan) = self.scans.running.get(&number) else { return };
         let due = scan.open.iter().filter(|(_, at)| **at <= cx.now.instant);
         let due: Vec<GroupId> = due.map(|(group, _)| *group).collect();
-        // A merge has ended meanwhile.
-        if due.iter().any(|group| cx.control.is_dropped(*group))
-            && let Some(Scan { waiter, request, .. }) = self.scans.remove(number)
-        {
-            return turn.moved(waiter, Request::Scan(request), 0);
-        }
+        let has_met_move = scan.has_met_move;
         let mut by_node: IdMap<NodeId, Vec<GroupId>> = IdMap::new();
         for group in due {
             let is_here = local.replica_of(group).is_some_and(|replica| replica.may_serve_scans);
@@ -239,7 +276,9 @@ impl Router {
             }
         }
         for (node, groups) in by_node {
-            self.scans.ask(number, Hop::direct(node), groups, cx, turn);
+            for part in groups.chunks(if has_met_move { 1 } else { groups.len() }) {
+                self.scans.ask(number, Hop::direct(node), part.to_vec(), cx, turn);
+            }
         }
         if self.scans.running.get(&number).is_some_and(Scan::is_complete) {
             self.scans.finish(number, |chunks, request| Reply::Page(merge(chunks, request)), turn);
@@ -297,8 +336,11 @@ impl Router {
         let part = match answer {
             Ok(part) => part,
             Err(Failure { reason: FailureReason::Moved(released), .. }) => {
-                if let Some(Scan { waiter, request, .. }) = self.scans.remove(scan) {
-                    turn.moved(waiter, Request::Scan(request), released);
+                turn.follow_ups.push(FollowUp::SlotsReleased(released));
+                if let Some(scan) = self.scans.running.get_mut(&scan) {
+                    scan.end_part();
+                    scan.moved.extend(groups.iter().map(|group| scan.slots[group]));
+                    scan.has_met_move = true;
                 }
                 return;
             }
@@ -335,7 +377,9 @@ impl Router {
         for node in asked.into_iter().filter(|node| !cx.is_reachable(*node)) {
             self.scans.handle_link_down(node);
         }
-        for number in self.scans.numbers_of(|scan| !scan.open.is_empty()) {
+        for number in self.scans.numbers_of(|scan| !scan.open.is_empty() || !scan.moved.is_empty())
+        {
+            self.scans.reopen_moved(number, cx);
             self.ask_for_parts(number, local, cx, turn);
         }
         self.start_waiting_scans(local, cx, turn);
@@ -364,7 +408,7 @@ impl Router {
 
 impl Scan {
     fn is_complete(&self) -> bool {
-        self.open.is_empty() && self.parts == 0
+        self.open.is_empty() && self.moved.is_empty() && self.parts == 0
     }
 
     fn end_part(&mut self) {

@@ -7,7 +7,7 @@ use crate::shards::repair::{divergence, scrub, unsure};
 use crate::shards::requests::lag;
 use crate::shards::snapshot::receiver;
 use crate::shards::snapshot::sender::ChunkAck;
-use crate::turn::effect::RangeJob;
+use crate::turn::effect::{RangeJob, ReplyTo};
 use crate::turn::event::StoreEvent;
 use crate::turn::{Context, Turn};
 use flotilla_consensus::{ReadConfirm, ReadConfirmed, Standing};
@@ -81,9 +81,13 @@ impl Shards {
             StoreEvent::Viewed { part, shards, view } => {
                 self.scans.handle_viewed(part, shards, &view)
             }
+            StoreEvent::ShardViewed { to: ReplyTo::Task { task, .. }, view, .. } => {
+                self.handle_index_view(task, *view, cx, turn)
+            }
             StoreEvent::ShardViewed { to, view, until } => {
                 self.handle_shard_viewed(to, *view, until, turn)
             }
+            StoreEvent::SearchRowsRead(rows) => turn.stats.search_rows_read += rows,
             StoreEvent::SweepUnfinished => {
                 self.is_sweep_due = true;
                 self.checkpoints.note_swept();

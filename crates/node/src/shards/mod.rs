@@ -18,6 +18,7 @@
 //! | `migration` | splits and merges |
 //! | `watch` | recent changes, and the requests that read them |
 //! | `search` | the views of searches, and the writers that they hold back |
+//! | `indexes` | keeps the index rows of the shards led here up to date |
 //! | `repair`, `replacement` | find damaged replicas; stop, retire and recover them |
 //! | `readiness` | whether the replicas have caught up after a start |
 //! | `report`, `stats` | the replicas as other nodes, the status and the metrics see them |
@@ -29,6 +30,7 @@ mod events;
 mod executor;
 mod group_set;
 pub(crate) mod group_view;
+mod indexes;
 mod leadership;
 mod lifecycle;
 mod migration;
@@ -106,6 +108,7 @@ pub(crate) struct Shards {
     unsure: UnsureReplicas,
     first_growth: FirstGrowth,
     databases: Databases,
+    indexing: indexes::Indexing,
     hand_overs: HandOvers,
     outages: Outages,
     ticks: usize,
@@ -183,6 +186,7 @@ impl Shards {
         self.watches.tick(&self.replicas, cx);
         self.find_expired(cx, turn);
         self.tick_limits(cx, turn);
+        self.tick_indexes(cx, turn);
         self.scrubs.step(&self.apply, cx, turn);
         self.transfers.pace(cx, turn);
         let kept_bytes_max = self.disk.kept_bytes_max(cx);
@@ -223,6 +227,7 @@ impl Shards {
         self.begin_recoveries(cx, turn);
         self.create_founders(cx, turn);
         self.complete_tallies(cx, turn);
+        self.look_for_indexes();
         self.migrations.begin(&self.replicas, cx);
     }
 

@@ -64,6 +64,7 @@ impl Shards {
             groups,
             figures: Figures::default(),
             usage: self.report_usage(cx),
+            indexes: self.report_indexes(),
             waiting_copies: self.waiting_copies(cx),
             has_damaged_table: self.has_damaged_table() && cx.control.allows(Feature::SizedCopies),
             probes: cx.peers.probes().filter(|_| cx.control.allows(Feature::Verdicts)),

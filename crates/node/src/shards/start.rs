@@ -46,6 +46,7 @@ impl Shards {
             unsure: Default::default(),
             first_growth: Default::default(),
             databases: Default::default(),
+            indexing: Default::default(),
             hand_overs: HandOvers::default(),
             outages: Outages::default(),
             ticks: 0,

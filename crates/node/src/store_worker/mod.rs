@@ -15,6 +15,7 @@ pub use cached_rows::CachedRows;
 pub use checkpoint::Checkpoint;
 pub use local_rows::{LocalRows, LocalShard, RowLookup, RowSource};
 pub use reads::{ReadAttempt, run_range, run_read};
+pub use searches::ViewRows;
 
 use crate::turn::effect::StoreJob;
 use crate::turn::event::StoreEvent;

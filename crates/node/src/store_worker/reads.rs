@@ -13,6 +13,7 @@ use flotilla_types::{Instant, Key, SMALL_BYTES_MAX};
 
 /// Reads many rows of a view. Returns the events for the node.
 pub fn run_range(job: RangeJob) -> Vec<Event> {
+    let mut events = Vec::new();
     let (to, replica, result) = match job {
         RangeJob::Scan(job) => {
             return vec![Event::Scanned { part: job.part, scanned: run_scan(&job) }];
@@ -22,9 +23,9 @@ pub fn run_range(job: RangeJob) -> Vec<Event> {
             return [event].into_iter().chain(damage).map(Event::Store).collect();
         }
         RangeJob::Page(to, read) => (to, read.replica, read.run()),
-        RangeJob::Search(job) => (job.to, job.view.replica(), searches::run(*job)),
+        RangeJob::Search(job) => (job.to, job.view.replica(), searches::run(*job, &mut events)),
+        RangeJob::Index(job) => (job.to, job.view.replica(), searches::index(*job)),
     };
-    let mut events = Vec::new();
     if let Err(StoreError::Damaged(detail)) = &result {
         events.push(Event::Store(StoreEvent::Damaged { replica, detail: detail.clone() }));
     }

@@ -7,7 +7,7 @@ use flotilla_protocol::call::{CallJob, Question};
 use flotilla_protocol::message::PeerMessage;
 use flotilla_protocol::request::{LinkSecurity, Reply};
 use flotilla_protocol::transaction::ShardRead;
-use flotilla_search::{Changes, Write};
+use flotilla_search::{Changes, Work, Write};
 use flotilla_state_machine::{
     GroupApply, PageJob, PageRead, RecoveryJob, ReplicaState, ScanJob, ShardView, ViewRead,
 };
@@ -64,6 +64,7 @@ pub enum RangeJob {
     Page(ReplyTo, Box<PageRead>),
     View(ViewRead),
     Search(Box<SearchJob>),
+    Index(Box<IndexJob>),
 }
 
 /// One step of a search.
@@ -76,6 +77,15 @@ pub struct SearchJob {
     /// An encoded [`flotilla_search::Task`].
     pub task: Bytes,
     pub changes: Changes,
+    pub fault: Option<PlantedFault>,
+}
+
+/// Finds the next changes of a shard's index rows.
+#[derive(Debug)]
+pub struct IndexJob {
+    pub to: ReplyTo,
+    pub view: ShardView,
+    pub work: Work,
     pub fault: Option<PlantedFault>,
 }
 
@@ -213,7 +223,7 @@ pub enum StoreJob {
     FindExpired { replica: ReplicaKey, clock: Timestamp, is_read_only: bool },
     /// Take a view for some shards of a scan, before later entries lock their keys.
     View { part: u64, shards: Vec<(ReplicaKey, RowPrefix)>, skips_damage: bool },
-    /// Take the view of a search, which its leader keeps until this time at most.
+    /// Take a view for the indexer, or for a search, whose leader keeps it until this time at most.
     ViewShard { to: ReplyTo, replica: ReplicaKey, slots: Slots, until: Instant },
     /// Read several keys, before later entries lock them.
     ReadPart { to: ReplyTo, replica: ReplicaKey, read: Arc<ShardRead>, now: Timestamp },

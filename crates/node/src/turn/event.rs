@@ -118,6 +118,8 @@ pub enum StoreEvent {
     },
     /// The result of a [`crate::StoreJob::MeasureSpace`].
     SpaceMeasured { replica: ReplicaKey, space: CopySpace, old_rows: Option<OldRows> },
+    /// A step of a search has read so many rows.
+    SearchRowsRead(u64),
     /// The rows of a chunk of an incoming snapshot were written.
     SnapshotRows {
         replica: ReplicaKey,

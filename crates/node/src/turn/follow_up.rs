@@ -28,6 +28,8 @@ pub(crate) enum FollowUp {
         request: Request,
         released: u64,
     },
+    /// The migration with this number has released slots that a scan has asked for.
+    SlotsReleased(u64),
     /// A task has a request for the leader of a shard.
     Send {
         waiter: Waiter,

@@ -3,6 +3,7 @@
 
 mod archive;
 mod hot_keys;
+mod indexes;
 mod json;
 
 pub use crate::admin::MigrationStatus;
@@ -14,6 +15,7 @@ pub use archive::{ArchivePoints, ArchiveRole, ArchiveStatus, LoadedPoint, PointS
 use bytes::Bytes;
 use flotilla_types::{ClusterId, NodeId, ShardId};
 pub use hot_keys::{HotKeyList, HotKeyStatus, ListedHotKey, without_hot_keys};
+pub use indexes::{IndexReport, IndexStatus, IndexUsage};
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 
@@ -68,6 +70,9 @@ pub struct ClusterStatus {
     pub migrations: Vec<MigrationStatus>,
     #[serde(default)]
     pub hot_slots: Vec<HotSlot>,
+    /// The indexes for searches, by database and name.
+    #[serde(default)]
+    pub indexes: Vec<IndexStatus>,
     /// Whether and how fast replicas move.
     pub rebalancing: RebalancingStatus,
     /// Whether leaders and the clients of Sentinels leave sick and distant nodes.

@@ -1,29 +1,46 @@
-//! The commands of indexes (decision 112).
-//!
-//! | Module | Content |
-//! |---|---|
-//! | `definitions` | the rows that store the indexes |
-//! | `views` | the two rounds that give all shards one moment; the steps on their views |
-//! | `evaluation` | repeats a search until it is exact, and merges the results of the shards |
-//! | `replies` | `FT.SEARCH` and `FT.INFO` in both protocols |
+//! The commands of indexes. `flotilla-searcher` runs them, and `replies` has the forms of
+//! `FT.SEARCH` and `FT.INFO` in both protocols.
 
-pub(crate) mod definitions;
-mod evaluation;
 mod replies;
-mod views;
 
-use crate::Session;
+use crate::{Service, Session};
 use bytes::Bytes;
-use definitions::Index;
-use evaluation::{COUNT_ALL, Evaluation, FIND_ALL};
+use flotilla_api::http::TIMEOUT_DEFAULT;
 use flotilla_api::redis::{OUTCOME_UNKNOWN, Value};
 use flotilla_commands::{IndexAction, SearchCommand};
 use flotilla_gateway::RequestPermit;
-use flotilla_search::{Schema, Search};
-use flotilla_types::{KeyAccess, KeyRange};
+use flotilla_search::Search;
+use flotilla_searcher::{Access, Error, Index, Searcher};
 
-const READ: &[KeyAccess] = &[KeyAccess::Read];
-const READ_AND_WRITE: &[KeyAccess] = &[KeyAccess::Read, KeyAccess::Write];
+impl Service {
+    fn searcher(&self) -> Searcher<'_> {
+        Searcher {
+            node: self.node.clone(),
+            admission: &self.settings().admission,
+            result_bytes_max: self.settings().call_limits.reply_bytes_max,
+            timeout: TIMEOUT_DEFAULT,
+            rng: &self.rng,
+        }
+    }
+
+    fn search_error(&self, error: impl Into<Error>) -> Value {
+        match error.into() {
+            Error::Refused(message) => Value::error(message),
+            Error::TooManyResults(bytes_max) => Value::error(format_args!(
+                "the results exceed the limit of {bytes_max} bytes: lower LIMIT, use RETURN, or \
+                 raise --memory-bytes"
+            )),
+            // Clients recognize it by different parts of its text.
+            Error::Absent(name) => Value::Error(format!(
+                "Unknown index name '{}': no such index (not found)",
+                String::from_utf8_lossy(&name)
+            )),
+            // Clients compare the whole text, so it has no code.
+            Error::Exists => Value::Error("Index already exists".to_owned()),
+            Error::Failed(failure) => self.failure_reply(failure),
+        }
+    }
+}
 
 impl Session<'_> {
     pub(crate) async fn run_search(&mut self, command: SearchCommand) -> Result<Value, Value> {
@@ -31,31 +48,32 @@ impl Session<'_> {
             return self.list_indexes().await;
         };
         let service = self.service;
+        let searcher = service.searcher();
+        let reply_of = |error: Error| service.search_error(error);
         match action {
             IndexAction::Create(words) => {
-                let index = Index::new(self.database, name, words)?;
-                let _memory = self.admit_index("ft.create", &index.schema, READ_AND_WRITE)?;
-                index.create(service).await?;
+                let index = searcher.define(self.database, name, words).map_err(reply_of)?;
+                let _memory = self.admit_index("ft.create", &index, Access::Change)?;
+                searcher.create(&index).await.map_err(reply_of)?;
                 Ok(Value::OK)
             }
             IndexAction::Search(words) => {
-                let (index, mut memory) = self.load_index("ft.search", name, READ).await?;
+                let (index, mut memory) =
+                    self.load_index("ft.search", name, Access::Search).await?;
                 let search = Search::parse(&index.schema, &words).map_err(Value::error)?;
                 memory.grow(search.memory_bytes).map_err(|error| service.failure_reply(error))?;
-                let results = Evaluation::new(service, &index, &words, &search).search().await?;
+                let results = searcher.search(&index, &words, &search).await.map_err(reply_of)?;
                 service.admit_reply(replies::results(results, &search, self.protocol))
             }
             IndexAction::Info => {
-                let (index, _memory) = self.load_index("ft.info", name, READ).await?;
-                let words = COUNT_ALL.map(Bytes::from);
-                let search = Search::parse(&index.schema, &words).map_err(Value::error)?;
-                let counts = Evaluation::new(service, &index, &words, &search).count().await?;
+                let (index, _memory) = self.load_index("ft.info", name, Access::Search).await?;
+                let counts = searcher.count(&index).await.map_err(reply_of)?;
                 Ok(replies::info(&index, counts, self.protocol))
             }
             IndexAction::Drop | IndexAction::DropWithDocuments => {
                 let (index, _memory) =
-                    self.load_index("ft.dropindex", name, READ_AND_WRITE).await?;
-                index.remove(service).await?;
+                    self.load_index("ft.dropindex", name, Access::Change).await?;
+                searcher.remove(&index).await.map_err(reply_of)?;
                 if action == IndexAction::DropWithDocuments {
                     self.delete_documents(&index).await?;
                 }
@@ -70,19 +88,18 @@ impl Session<'_> {
         let service = self.service;
         let database = self.database;
         let add = |index: Index| {
-            if self.may_access(&index.schema, READ) {
-                names.push(Value::Bulk(index.name));
+            if self.may_access(&index, Access::Search) {
+                names.push(Value::Bulk(index.name.clone()));
             }
         };
-        definitions::for_each(database, service, add).await?;
+        let listed = service.searcher().for_each(database, add).await;
+        listed.map_err(|error| service.search_error(error))?;
         Ok(Value::Set(names))
     }
 
     async fn delete_documents(&self, index: &Index) -> Result<(), Value> {
-        let words = FIND_ALL.map(Bytes::from);
-        let search = Search::parse(&index.schema, &words).map_err(Value::error)?;
-        let evaluation = Evaluation::new(self.service, index, &words, &search);
-        evaluation.delete_matches(self.relief).await.map_err(|error| match error {
+        let deleted = self.service.searcher().delete_documents(index, self.relief).await;
+        deleted.map_err(|error| match self.service.search_error(error) {
             Value::Error(cause) => Value::Error(format!(
                 "{OUTCOME_UNKNOWN} the index is dropped, but some documents may remain ({cause})"
             )),
@@ -94,10 +111,11 @@ impl Session<'_> {
         &mut self,
         command: &str,
         name: Bytes,
-        accesses: &[KeyAccess],
+        access: Access,
     ) -> Result<(Index, RequestPermit), Value> {
-        let index = Index::load(self.database, name, self.service).await?;
-        let memory = self.admit_index(command, &index.schema, accesses)?;
+        let loaded = self.service.searcher().load(self.database, name).await;
+        let index = loaded.map_err(|error| self.service.search_error(error))?;
+        let memory = self.admit_index(command, &index, access)?;
         Ok((index, memory))
     }
 
@@ -105,20 +123,18 @@ impl Session<'_> {
     fn admit_index(
         &mut self,
         command: &str,
-        schema: &Schema,
-        accesses: &[KeyAccess],
+        index: &Index,
+        access: Access,
     ) -> Result<RequestPermit, Value> {
-        if !self.may_access(schema, accesses) {
+        if !self.may_access(index, access) {
             let error = "NOPERM No permissions to access all keys under the prefixes of the index";
             return Err(self.user.refuse(command, 403, error));
         }
-        let memory = self.service.settings().admission.admit_bytes(schema.memory_bytes);
+        let memory = self.service.settings().admission.admit_bytes(index.schema.memory_bytes);
         memory.map_err(|error| self.service.failure_reply(error))
     }
 
-    fn may_access(&mut self, schema: &Schema, accesses: &[KeyAccess]) -> bool {
-        let Some(rights) = self.user.rights() else { return false };
-        let mut ranges = schema.prefixes.iter().map(|prefix| KeyRange::of_prefix(prefix));
-        ranges.all(|range| accesses.iter().all(|access| rights.allows_names(*access, &range)))
+    fn may_access(&mut self, index: &Index, access: Access) -> bool {
+        self.user.rights().is_some_and(|rights| index.allows(access, rights))
     }
 }

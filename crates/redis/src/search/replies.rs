@@ -1,10 +1,9 @@
 //! The replies to `FT.SEARCH` and `FT.INFO`. Clients read parts of both by position.
 
-use super::definitions::Index;
-use super::evaluation::{Counts, Results};
 use bytes::Bytes;
 use flotilla_api::redis::{Protocol, Value, format_double};
 use flotilla_search::{Content, Field, Kind, Rejection, Schema, Search, SortValue};
+use flotilla_searcher::{Counts, Index, Results};
 use flotilla_types::ValueType;
 
 pub(super) fn results(results: Results, search: &Search, protocol: Protocol) -> Value {
@@ -61,8 +60,8 @@ pub(super) fn info(index: &Index, counts: Counts, protocol: Protocol) -> Value {
         ("num_docs", Value::Integer(counts.matches as i64)),
         ("hash_indexing_failures", Value::Integer(counts.rejected as i64)),
         // Clients wait for these two. A search never has to.
-        ("indexing", Value::Integer(0)),
-        ("percent_indexed", Value::Double(1.0)),
+        ("indexing", Value::Integer(counts.is_backfilling.into())),
+        ("percent_indexed", Value::Double(f64::from(counts.backfill_percent()) / 100.0)),
     ];
     if let Some(stopwords) = schema.own_stopwords() {
         info.push(("stopwords_list", Value::Array(stopwords.map(Value::bulk).collect())));

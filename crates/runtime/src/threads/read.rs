@@ -144,6 +144,8 @@ impl<S: StateStore> Readers<S> {
             let (pool, lane, permit) = match &job {
                 RangeJob::Scan(_) | RangeJob::Page(..) => (&pools.scans, Lane::Requests, None),
                 RangeJob::View(_) => (&pools.scans, Lane::Store, None),
+                // The node limits their number.
+                RangeJob::Index(_) => (&pools.searches, Lane::Requests, None),
                 RangeJob::Search(step) => {
                     let bytes = SEARCH_STEP_BYTES + step.bytes();
                     let Some(permit) = pools.search_memory.reserve(bytes) else {

@@ -1,14 +1,18 @@
 //! A query, and the one function that decides whether a document matches it.
 
+mod candidates;
 mod parser;
 mod pattern;
 mod scanner;
+
+pub(crate) use candidates::Gauge;
 
 use crate::error::shown;
 use crate::fields::Fields;
 use crate::place::Place;
 use crate::score::{TermCount, TermCounts};
 use crate::text::{Words, stem};
+use crate::vector::QueryVector;
 use crate::{Error, Kind, Schema, VectorFormat};
 use bytes::Bytes;
 use pattern::Pattern;
@@ -96,7 +100,7 @@ enum Form {
 struct Distance {
     field: usize,
     format: VectorFormat,
-    vector: Vec<f64>,
+    vector: QueryVector,
     /// For `SORTBY` and in the reply.
     name: Option<Bytes>,
 }
@@ -157,7 +161,7 @@ impl Query {
     /// That of the nearest vector in the field. `None` if it has none.
     pub(crate) fn distance(&self, position: usize, fields: &Fields) -> Option<f64> {
         let Distance { field, format, vector, .. } = &self.distances[position];
-        let is_paid = |_: &&Vec<f64>| fields.document().pay_for_comparisons(vector.len());
+        let is_paid = |_: &_| fields.document().pay_for_comparisons(format.dimensions);
         let vectors = fields.vectors(*field).iter().take_while(is_paid);
         vectors.map(|own| format.distance(own, vector)).reduce(f64::min)
     }

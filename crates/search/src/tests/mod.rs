@@ -1,6 +1,7 @@
 //! Runs searches on shards in memory, with the same steps as the client's node.
 
 mod definitions;
+mod index_rows;
 mod limits;
 mod matching;
 mod results;
@@ -94,6 +95,7 @@ impl Index {
 
     fn task(&self, search: &[Bytes], step: Step) -> Task {
         Task {
+            index: Default::default(),
             database: Space::DEFAULT,
             definition: self.definition.clone(),
             search: search.to_vec(),
@@ -103,7 +105,12 @@ impl Index {
     }
 
     /// Fetches missing pages from the other shards.
-    fn run(&self, shard: &Shard, search: &[Bytes], step: Step) -> Result<Answer, String> {
+    fn run(
+        &self,
+        shard: &impl Rows<Error = Infallible>,
+        search: &[Bytes],
+        step: Step,
+    ) -> Result<Answer, String> {
         let mut task = self.task(search, step);
         loop {
             let Ok(answer) = Task::decode(task.encode()).unwrap().run(shard, Changes::default());
@@ -121,15 +128,24 @@ impl Index {
     }
 
     fn scan(&self, search: &[Bytes], output: Output) -> Result<Vec<Scanned>, String> {
+        self.scan_each(&self.shards, search, output)
+    }
+
+    fn scan_each(
+        &self,
+        shards: &[impl Rows<Error = Infallible>],
+        search: &[Bytes],
+        output: Output,
+    ) -> Result<Vec<Scanned>, String> {
         let mut steps = Vec::new();
-        for shard in &self.shards {
+        for shard in shards {
             let mut scan = Scan { output: output.clone(), ..Scan::default() };
             loop {
                 let answer = self.run(shard, search, Step::Scan(scan.clone()))?;
                 let Answer::Scanned(scanned) = answer else { panic!("{answer:?}") };
-                scan.after = scanned.stopped_at.clone();
-                steps.push(scanned);
-                if scan.after.is_none() {
+                scan.from = scanned.next.clone();
+                steps.push(*scanned);
+                if scan.from.is_none() {
                     break;
                 }
             }
@@ -137,14 +153,27 @@ impl Index {
         Ok(steps)
     }
 
+    /// The results must be the same with index rows.
     fn search_words(&self, words: &[Bytes]) -> Result<Results, String> {
+        let results = self.search_in(&self.shards, words)?;
+        let indexed = Vec::from_iter(self.shards.iter().map(|shard| self.with_rows(shard)));
+        let Results { total, hits, .. } = self.search_in(&indexed, words)?;
+        assert_eq!((total, &hits), (results.total, &results.hits), "{words:?}");
+        Ok(results)
+    }
+
+    fn search_in(
+        &self,
+        shards: &[impl Rows<Error = Infallible>],
+        words: &[Bytes],
+    ) -> Result<Results, String> {
         let schema = Schema::parse(&self.definition).unwrap();
         let search = Search::parse(&schema, words).map_err(|error| error.to_string())?;
         let mut statistics = Statistics::default();
-        for step in self.scan(words, Output::Statistics)? {
+        for step in self.scan_each(shards, words, Output::Statistics)? {
             statistics.add(&step.statistics);
         }
-        let steps = self.scan(words, Output::Hits(statistics))?;
+        let steps = self.scan_each(shards, words, Output::Hits(statistics))?;
         let mut ranking = search.ranking();
         for hit in steps.iter().flat_map(|step| &step.hits) {
             ranking.add(hit.clone());

@@ -8,6 +8,7 @@ pub mod durability;
 pub mod exactly_once;
 pub mod expiry;
 pub mod honest_outcomes;
+pub mod index_rows;
 pub mod known_outcomes;
 pub mod linearizability;
 pub mod memory;
@@ -113,6 +114,7 @@ pub fn planted(fault: PlantedFault) -> (Family, &'static str) {
             (Family::Calls, calls::ONE_WRITER)
         }
         EvictionFromWrongDatabase | EvictionIgnoresVersion => (Family::Evictions, calls::EVICTIONS),
+        RewriteNotMarked | StaleTermsKept => (Family::Searches, index_rows::PROPERTY),
         SearchInOneRound | SearchComparesResults | SearchChecksOnlyNewValues => {
             (Family::Searches, calls::SEARCHES)
         }

@@ -10,6 +10,8 @@ use flotilla_protocol::counts::DatabaseCounts;
 use flotilla_protocol::watch::{ChangeKind, KeyChange, Position};
 use flotilla_state_machine::GroupApplied;
 use flotilla_state_machine::read::key;
+use flotilla_state_machine::read_indexes;
+use flotilla_storage::store::StateStore;
 use flotilla_types::{Key, Pages, ReplicaKey, Slot, Slots, Timestamp};
 use std::collections::BTreeMap;
 
@@ -164,14 +166,16 @@ impl World {
                 ))
             };
             compare(&expected.keys().filter_map(row).collect(), &expected)?;
+            let mut bytes = bytes_of(&expected);
+            let indexes = store.view().and_then(|rows| read_indexes(&rows, view.row_prefix));
+            for (_, index) in indexes.map_err(|error| error.to_string())?.iter() {
+                bytes[index.scope.database.index()] += index.state.progress.counts.bytes;
+            }
             if let Some(tally) = state.tally.filter(|tally| tally.is_counted)
-                && tally.bytes != bytes_of(&expected)
+                && tally.bytes != bytes
             {
-                return Err(format!(
-                    "{} has {tally:?}, but its changes lead to {:?}",
-                    view.group,
-                    bytes_of(&expected)
-                ));
+                let group = view.group;
+                return Err(format!("{group} has {tally:?}, but its changes lead to {bytes:?}"));
             }
             if state.keys != expected.len() as u64 {
                 return Err(format!(

@@ -408,6 +408,11 @@ impl World {
             let incarnation = host.incarnation;
             return self.queue.push(at, SimEvent::Scan(number, incarnation, job));
         }
+        match crate::checkers::index_rows::check(&job) {
+            Ok(true) => self.coverage.capability(Capability::IndexRows, self.now),
+            Ok(false) => {}
+            Err(violation) => self.fail(violation.property, violation.detail),
+        }
         for event in run_range(*job) {
             if let Some(calls) = &self.calls
                 && let Event::Store(StoreEvent::PartRead {

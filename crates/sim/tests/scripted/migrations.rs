@@ -6,13 +6,14 @@ use flotilla_node::NodeConfig;
 use flotilla_protocol::admin::AdminAction;
 use flotilla_protocol::keyspace::even_range;
 use flotilla_protocol::request::{Reply, Request};
+use flotilla_protocol::scan::{PageFill, ScanRequest};
 use flotilla_protocol::transaction::{ShardRead, ShardReply};
 use flotilla_sim::clients::history::{Answer, Call, Moment};
 use flotilla_sim::scenario::{Family, Latency, Scenario};
 use flotilla_sim::trace::Lines;
 use flotilla_sim::verdict::desired;
 use flotilla_sim::world::{ReplySlot, SimEvent, World};
-use flotilla_types::{Key, Mutation};
+use flotilla_types::{Key, KeyRange, Mutation};
 use std::time::Duration;
 
 #[test]
@@ -119,4 +120,41 @@ fn search_for_the_border_of_a_split_overtakes_ascending_keys() {
         cursor.is_none()
     });
     assert_eq!(last_page, Some(2));
+}
+
+#[test]
+fn scan_ends_although_some_split_ends_in_each_of_its_round_trips() {
+    const KEYS: usize = 200;
+    let mut world = start(quiet(4, 8));
+    let mut replies = Vec::new();
+    write(&mut world, "k", KEYS, 1, &mut replies);
+    assert_all_written(&mut world, &replies);
+    // A distant node gives up its leaders, so the splits stay quick.
+    for host in 0..3 {
+        world.network.set_round_trip(host, 3, Duration::from_millis(400));
+    }
+    run_for(&mut world, seconds(60));
+    let request = ScanRequest {
+        range: KeyRange::default(),
+        reverse: false,
+        keys_only: true,
+        items_max: 1_000,
+        bytes_max: 1 << 20,
+        fill: PageFill::Whole,
+    };
+    let mut scans = Vec::new();
+    for step in 0..100 {
+        world.request_as_operator(AdminAction::Split { shard: step % 8, slot: None });
+        if step % 20 == 10 {
+            scans.push(send(&mut world, 3, Request::Scan(request.clone()), seconds(3)));
+        }
+        run_for(&mut world, Duration::from_millis(100));
+    }
+    run_for(&mut world, seconds(3));
+    let (control, _) = desired(&world).expect("the control group has a leader");
+    assert!(control.layout.ended.iter().sum::<u64>() > 20, "{:?}", control.layout.ended);
+    for scan in scans {
+        let reply = scan.take();
+        assert!(matches!(&reply, Some(Reply::Page(page)) if page.items.len() == KEYS), "{reply:?}");
+    }
 }

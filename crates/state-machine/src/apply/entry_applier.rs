@@ -2,6 +2,7 @@
 
 use super::effort::Effort;
 use super::idempotency::{Recorded, fingerprint};
+use super::indexes::Written;
 use super::overlay::Overlay;
 use super::row_reader::RowReader;
 use super::{Applier, EntryError, LoadedReplica, StateMachineFaults, StopReason, converted};
@@ -32,6 +33,8 @@ pub(crate) struct EntryApplier<'a, S> {
     pub(crate) transactions: Vec<TransactionChange>,
     pub(super) departures: Vec<Departure>,
     pub(super) has_new_marker: bool,
+    /// Of the current entry, if the shard has indexes.
+    pub(super) written_keys: Vec<Written>,
     pub(super) reader: &'a mut RowReader,
     pub(crate) faults: StateMachineFaults,
 }
@@ -50,6 +53,7 @@ impl<S: StateStore> Applier<S> {
             transactions: Vec::new(),
             departures: Vec::new(),
             has_new_marker: false,
+            written_keys: Vec::new(),
             reader: &mut self.reader,
             faults: self.faults,
         })
@@ -111,6 +115,9 @@ impl<S: StateStore> EntryApplier<'_, S> {
             if needs_answers {
                 answers.push(answer);
             }
+        }
+        if !self.written_keys.is_empty() {
+            self.write_marks();
         }
         Ok((mutations.clock(), answers))
     }

@@ -171,6 +171,7 @@ impl<S: StateStore> EntryApplier<'_, S> {
         result.has_new_marker = self.has_new_marker;
         result.bytes = state.bytes;
         result.tally = state.tally;
+        result.indexes = state.indexes.clone();
         result.clock = state.clock;
         result.deadline = self.loaded.expiry.soonest_written.take();
         result.idempotency = self.loaded.idempotency.usage();

@@ -13,6 +13,7 @@ use flotilla_protocol::ownership::Ownership;
 use flotilla_protocol::request::Reply;
 use flotilla_protocol::restore::RestoreState;
 use flotilla_protocol::watch::{Mark, Position};
+use flotilla_types::index::Indexes;
 use flotilla_types::wire::DecodeError;
 use flotilla_types::{Entry, LogIndex, Membership, ReplicaKey, Term, Timestamp};
 use std::sync::Arc;
@@ -73,6 +74,7 @@ pub struct GroupApplied {
     /// The bytes in keys and values.
     pub bytes: u64,
     pub tally: Option<Tally>,
+    pub indexes: Indexes,
     /// The shard's clock.
     pub clock: Timestamp,
     /// The earliest deadline that these entries set.
@@ -108,6 +110,7 @@ impl GroupApplied {
             has_new_marker: false,
             bytes: 0,
             tally: None,
+            indexes: Indexes::default(),
             clock: Timestamp(0),
             deadline: None,
             effort: Effort::default(),

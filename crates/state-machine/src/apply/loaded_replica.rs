@@ -14,6 +14,7 @@ use flotilla_protocol::databases::Tally;
 use flotilla_protocol::ownership::Ownership;
 use flotilla_protocol::restore::RestoreState;
 use flotilla_storage::store::layout::{self, GENERATION_PREFIX_BYTES, RowPrefix};
+use flotilla_types::index::Indexes;
 use flotilla_types::{GroupId, LimitFactor, ReplicaKey, Term, Timestamp, Version, planted_bug};
 
 /// Versions stay below this, so that JSON parsers read them exactly.
@@ -60,6 +61,7 @@ pub(super) struct Counters {
     spaces: SpaceCounts,
     bytes: u64,
     tally: Option<Tally>,
+    indexes: Indexes,
 }
 
 impl LoadedReplica {
@@ -95,6 +97,7 @@ impl LoadedReplica {
             tally,
             restore,
             ownership: self.state.ownership.clone(),
+            indexes: self.state.indexes.clone(),
         }
     }
 
@@ -124,8 +127,18 @@ impl LoadedReplica {
     pub(super) fn roll_back(&mut self, counters: Counters) {
         self.sessions.roll_back();
         self.removals.roll_back();
-        let Counters { version, clock, hash, keys, spaces, bytes, tally, restore, ownership } =
-            counters;
+        let Counters {
+            version,
+            clock,
+            hash,
+            keys,
+            spaces,
+            bytes,
+            tally,
+            restore,
+            ownership,
+            indexes,
+        } = counters;
         self.state = ReplicaState {
             version,
             clock,
@@ -136,6 +149,7 @@ impl LoadedReplica {
             tally,
             restore,
             ownership,
+            indexes,
             ..self.state.clone()
         };
     }

@@ -121,6 +121,7 @@ fn keys_of_step(step: ShardWrite) -> Vec<Key> {
         ShardWrite::Forget(_)
         | ShardWrite::Fence(_)
         | ShardWrite::Session(_)
+        | ShardWrite::Index(_)
         | ShardWrite::Restore(_)
         | ShardWrite::Migrate(_) => Vec::new(),
     }

@@ -22,6 +22,7 @@ mod garbage;
 mod group;
 pub(super) mod idempotency;
 mod index_gap;
+mod indexes;
 mod job;
 mod loaded_replica;
 pub(super) mod lookahead;

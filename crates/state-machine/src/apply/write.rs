@@ -180,6 +180,9 @@ impl<S: StateStore> EntryApplier<'_, S> {
         {
             new_rows.note(&key, created.value.len());
         }
+        if !state.indexes.is_empty() {
+            self.note_indexed_write(&key, before, after.as_ref());
+        }
         let head = after.as_ref().map(|stored| stored.head);
         self.index_deadline(&key, before, head);
         self.count_write(&key, before, head)?;

@@ -5,6 +5,7 @@
 //! keep their checksums, which are verified at both ends. The receiver accepts each chunk once and
 //! in order. The last one has the number of rows.
 
+use super::index_rows::read_indexes;
 use super::state::ReplicaState;
 use crate::StateMachineFaults;
 use crate::maintenance::load::decode_state;
@@ -59,6 +60,7 @@ struct Totals {
 pub struct SnapshotReader<V: StoreView> {
     view: V,
     state: ReplicaState,
+    index_bytes: u64,
     prefix: [u8; GENERATION_PREFIX_BYTES],
     /// The last row that was read.
     last: Option<Vec<u8>>,
@@ -86,11 +88,13 @@ impl<V: StoreView> SnapshotReader<V> {
         let RowPrefix { under, generation } = state.row_prefix(replica);
         let prefix = layout::data_prefix(under, generation);
         view.keep_only(&prefix);
+        let index_bytes = read_indexes(&view, state.row_prefix(replica))?.bytes();
         // The receiver stores the rows under its own id.
         state.filed_under = None;
         Ok(Some(SnapshotReader {
             view,
             state,
+            index_bytes,
             prefix,
             last: None,
             number: 0,
@@ -113,6 +117,7 @@ impl<V: StoreView> SnapshotReader<V> {
     /// The disk space that a copy of the rows needs. Reads none of them.
     pub fn size(&self) -> CopySize {
         let ReplicaState { bytes, keys, .. } = self.state;
+        let bytes = bytes + self.index_bytes;
         let row_bytes = bytes + keys * ROW_OVERHEAD;
         let Some(view) = self.view.bytes() else {
             return CopySize { least_bytes: bytes, likely_bytes: row_bytes };

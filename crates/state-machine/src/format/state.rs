@@ -10,6 +10,7 @@ use flotilla_protocol::databases::Tally;
 use flotilla_protocol::ownership::Ownership;
 use flotilla_protocol::restore::RestoreState;
 use flotilla_storage::store::layout::RowPrefix;
+use flotilla_types::index::Indexes;
 use flotilla_types::wire::{DecodeError, Reader, Write};
 use flotilla_types::{LogIndex, Membership, ReplicaId, ReplicaKey, Term, Timestamp, Version};
 use std::sync::Arc;
@@ -65,6 +66,8 @@ pub struct ReplicaState {
     pub control: Option<Arc<ControlState>>,
     /// Stored in separate rows.
     pub transactions: OpenTransactions,
+    /// Stored in separate rows.
+    pub indexes: Indexes,
 }
 
 impl ReplicaState {
@@ -88,6 +91,7 @@ impl ReplicaState {
             ownership: Ownership::default(),
             control: None,
             transactions: OpenTransactions::default(),
+            indexes: Indexes::default(),
         }
     }
 
@@ -206,6 +210,7 @@ impl ReplicaState {
             restore: if r.remaining() > 0 { Some(r.value("restore")?) } else { None },
             control: None,
             transactions: OpenTransactions::default(),
+            indexes: Indexes::default(),
         };
         reader.finish()?;
         if has_slots && state.ownership.slots.is_none() {

@@ -9,6 +9,7 @@
 
 use super::load::decode_state;
 use crate::apply::{expiry, field_expiry, idempotency};
+use crate::format::index_rows::{TableReader, split_rest};
 use crate::format::rows::{decode_head, parse_name};
 use crate::format::state::ReplicaState;
 use bytes::Bytes;
@@ -17,6 +18,7 @@ use flotilla_protocol::counts::SpaceCounts;
 use flotilla_storage::store::layout::{
     self, GENERATION_PREFIX_BYTES, REPLICA_PREFIX_BYTES, RowKind, RowPrefix,
 };
+use flotilla_types::index::{IndexPart, ShardIndex};
 use flotilla_types::{GroupId, IdMap, IdSet, Key, KeyHead, ReplicaKey};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -52,6 +54,9 @@ struct Generation {
     /// The sum over the deadlines of all keys, minus the sum over the index. It must be 0 at the
     /// end.
     deadlines: u64,
+    indexes: TableReader,
+    /// The counted bytes of each index with rows.
+    index_bytes: BTreeMap<u32, u64>,
 }
 
 /// A long value, and the chunks that were found of it.
@@ -217,6 +222,8 @@ impl Generation {
             long: BTreeMap::new(),
             control: Vec::new(),
             deadlines: 0,
+            indexes: TableReader::default(),
+            index_bytes: BTreeMap::new(),
         }
     }
 
@@ -291,6 +298,16 @@ impl Generation {
             Some(RowKind::Transaction | RowKind::Session | RowKind::Removals) => {
                 layout::verify(relative_key, value).map_err(text)?;
             }
+            Some(RowKind::Index) => {
+                let body = layout::verify(relative_key, value).map_err(text)?;
+                self.indexes.take(rest, body).ok_or_else(|| wrong("is invalid"))?;
+            }
+            Some(RowKind::IndexData) => {
+                let body = layout::verify(relative_key, value).map_err(text)?;
+                let (number, name) = split_rest(rest).ok_or_else(|| wrong("has no number"))?;
+                *self.index_bytes.entry(number).or_default() +=
+                    IndexPart::counted_bytes(name, body);
+            }
             Some(RowKind::History) | None => return Err(wrong("has an unknown kind")),
         }
         Ok(None)
@@ -317,6 +334,15 @@ impl Generation {
         }
         if self.deadlines != 0 {
             return Err("the index of deadlines does not match the keys".to_owned());
+        }
+        let indexes = self.indexes.finish().ok_or("an index has no state")?;
+        let has_rows = |(number, index): (u32, &ShardIndex)| {
+            let bytes = self.index_bytes.get(&number).copied().unwrap_or(0);
+            bytes == index.state.progress.counts.bytes
+        };
+        let has_owners = self.index_bytes.keys().all(|number| indexes.get(*number).is_some());
+        if !(has_owners && indexes.iter().all(has_rows)) {
+            return Err("the rows of an index do not match its state".to_owned());
         }
         if self.replica.group == GroupId::CONTROL && !self.control.is_empty() {
             let control = ControlState::from_rows(self.control)

@@ -3,6 +3,7 @@
 use crate::apply::idempotency::IdempotencyTable;
 use crate::apply::removals::Removals;
 use crate::apply::{LoadedReplica, Tables};
+use crate::format::index_rows::read_indexes;
 use crate::format::state::ReplicaState;
 use crate::sessions::SessionTable;
 use crate::transaction::open::OpenTransactions;
@@ -135,6 +136,7 @@ pub(super) fn read_tables<V: StoreView>(
         _ => state.transactions = OpenTransactions::read(view, under, generation)?,
     }
     let rows = RowPrefix { under, generation };
+    state.indexes = read_indexes(view, rows)?;
     Ok(Tables {
         idempotency: IdempotencyTable::read(view, under, generation)?,
         sessions: SessionTable::read(view, rows)?,

@@ -4,12 +4,17 @@ use super::budget::Budget;
 use super::key::read_chunks;
 use super::scan::{Row, SharedView, Source};
 use crate::apply::Applier;
+use crate::format::index_rows::data_rest;
 use crate::format::rows::decode_head;
+use bytes::Bytes;
+use flotilla_protocol::migration::Phase;
 use flotilla_protocol::request::Reply;
 use flotilla_protocol::watch::{Listed, Position};
-use flotilla_storage::store::layout::{GENERATION_PREFIX_BYTES, RowPrefix};
-use flotilla_storage::store::{StateStore, StoreError, StoreView};
+use flotilla_storage::store::layout::{self, GENERATION_PREFIX_BYTES, RowKind, RowPrefix};
+use flotilla_storage::store::{RowVisitor, StateStore, StoreError, StoreView};
+use flotilla_types::index::Indexes;
 use flotilla_types::{Key, KeyRange, ReplicaKey, Slots, Stored, Timestamp, ValueType};
+use std::ops::Range;
 use std::sync::Arc;
 
 /// It hides the keys of other slots, and those that had expired at its moment.
@@ -21,6 +26,8 @@ pub struct ShardView {
     slots: Slots,
     position: Position,
     clock: Timestamp,
+    indexes: Indexes,
+    has_foreign_rows: bool,
 }
 
 impl<S: StateStore> Applier<S> {
@@ -44,6 +51,9 @@ impl<S: StateStore> Applier<S> {
             slots,
             position: Position::of(state.version),
             clock: state.clock,
+            indexes: state.indexes.clone(),
+            has_foreign_rows: state.ownership.phase != Phase::Idle
+                || state.ownership.slots.is_some_and(|own| own != slots),
         })))
     }
 }
@@ -56,6 +66,49 @@ impl ShardView {
     /// It contains exactly the changes up to this position.
     pub fn position(&self) -> Position {
         self.position
+    }
+
+    /// The same rows, and also those that it hides. Indexes have rows for all of them.
+    #[must_use]
+    pub fn with_all_keys(self) -> ShardView {
+        ShardView { slots: Slots::ALL, clock: Timestamp(0), ..self }
+    }
+
+    pub fn indexes(&self) -> &Indexes {
+        &self.indexes
+    }
+
+    /// Whether the shard may have keys of other slots.
+    pub fn has_foreign_rows(&self) -> bool {
+        self.has_foreign_rows
+    }
+
+    pub fn index_row(&self, number: u32, name: &[u8]) -> Result<Option<Bytes>, StoreError> {
+        let key = self.index_key(number, name);
+        let verify = |row| layout::verify_shared(&key[GENERATION_PREFIX_BYTES..], row);
+        self.view.0.get(&key)?.map(verify).transpose()
+    }
+
+    /// Visits the names and values of the rows of an index, in order.
+    pub fn scan_index(
+        &self,
+        number: u32,
+        names: Range<&[u8]>,
+        visit: RowVisitor<'_>,
+    ) -> Result<(), StoreError> {
+        if names.is_empty() {
+            return Ok(());
+        }
+        let from = self.index_key(number, names.start);
+        let name_start = from.len() - names.start.len();
+        self.view.0.try_scan(&from, &self.index_key(number, names.end), &mut |key, row| {
+            Ok(visit(&key[name_start..], layout::verify(&key[GENERATION_PREFIX_BYTES..], row)?))
+        })
+    }
+
+    fn index_key(&self, number: u32, name: &[u8]) -> Vec<u8> {
+        let RowPrefix { under, generation } = self.row_prefix;
+        layout::data_row(under, generation, RowKind::IndexData, &data_rest(number, name))
     }
 
     pub fn get(&self, key: &Key) -> Result<Option<Stored>, StoreError> {

@@ -54,6 +54,10 @@ impl<S: StateStore> EntryApplier<'_, S> {
             }
             ShardWrite::Migrate(step) => self.apply_migration(step).map(|()| Reply::Absent),
             ShardWrite::Database(step) => self.apply_database_step(step).map(|()| Reply::Absent),
+            ShardWrite::Index(step) => {
+                self.apply_index_step(step);
+                Ok(Reply::Absent)
+            }
             ShardWrite::Session(step) => Ok(self.apply_session_step(step)),
             ShardWrite::Forget(ids) => {
                 for id in ids {

@@ -63,6 +63,10 @@ pub enum RowKind {
     Removals = 12,
     /// `[time u64 BE][space][key]`: index of the hashes whose fields expire. It has no value.
     FieldExpiry = 13,
+    /// `[number u32 BE][part]`: the scope or the state of an index for searches.
+    Index = 14,
+    /// `[number u32 BE][name]`: its other rows.
+    IndexData = 15,
 }
 
 impl RowKind {
@@ -99,6 +103,8 @@ impl RowKind {
             11 => Some(RowKind::Session),
             12 => Some(RowKind::Removals),
             13 => Some(RowKind::FieldExpiry),
+            14 => Some(RowKind::Index),
+            15 => Some(RowKind::IndexData),
             _ => None,
         }
     }

@@ -14,7 +14,7 @@ use flotilla_protocol::databases::DatabaseStatus;
 use flotilla_protocol::probes::Probes;
 use flotilla_protocol::request::Failure;
 use flotilla_protocol::sentinel::Observation;
-use flotilla_protocol::status::Location;
+use flotilla_protocol::status::{IndexReport, Location};
 use flotilla_protocol::verdict::{VerdictStage, VerdictStatus};
 use flotilla_state_machine::recoveries_before;
 use flotilla_types::failure_detection::NO_LEADER_TIME_MAX;
@@ -223,6 +223,11 @@ impl View<'_> {
     /// The databases with keys or a limit, as the control leader last described them.
     pub fn databases(&self) -> Vec<DatabaseStatus> {
         self.shards.database_statuses(self.cx)
+    }
+
+    /// The indexes for searches, in the shards that this node leads.
+    pub fn indexes(&self) -> IndexReport {
+        self.shards.report_indexes()
     }
 
     /// The shard of a key, and the nodes that have it.

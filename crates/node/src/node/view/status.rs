@@ -8,8 +8,9 @@ use flotilla_control::{
 };
 use flotilla_protocol::report::{GroupReport, Median, Sending};
 use flotilla_protocol::status::{
-    ArchiveRole, ClusterStatus, ControlStatus, HotKeyStatus, HotSlot, LastScrubStatus, MoveStatus,
-    NodeStatus, RebalancingStatus, ReplicaStatus, ScrubProgress, ScrubStatus, ShardStatus,
+    ArchiveRole, ClusterStatus, ControlStatus, HotKeyStatus, HotSlot, IndexStatus, LastScrubStatus,
+    MoveStatus, NodeStatus, RebalancingStatus, ReplicaStatus, ScrubProgress, ScrubStatus,
+    ShardStatus,
 };
 use flotilla_types::failure_detection::DOWN_AFTER;
 use flotilla_types::{
@@ -62,6 +63,7 @@ impl View<'_> {
             compact: control.is_compact(),
             migrations: layout.migrations.iter().map(migration_status).collect(),
             hot_slots,
+            indexes: self.index_statuses(&observed),
             upgrade: control.upgrade_status(self.cx.time()),
             last_backup_ms: Some(control.last_backup.0).filter(|ms| *ms > 0),
             continuous_backup: control.most_urgent_point(ArchiveRole::Backup),
@@ -98,6 +100,25 @@ impl View<'_> {
             }
         }
         observed
+    }
+
+    fn index_statuses(&self, observed: &Observed) -> Vec<IndexStatus> {
+        let cx = self.cx;
+        let fresh = |(node, _)| Some((node, self.cluster.reports().fresh(node, cx.now.instant)?));
+        let reports: Vec<_> = cx.control.members().filter_map(fresh).collect();
+        let slots = &cx.control.layout.slots;
+        let is_counted = |(shard, _): (ShardId, Slots)| {
+            let group = shard.group();
+            let leaders = reports.iter().filter(|(_, report)| report.groups.contains_key(&group));
+            leaders.map(|(node, _)| *node).eq(observed.groups.get(&group).map(|one| one.leader))
+                && observed.groups.contains_key(&group)
+        };
+        if reports.iter().all(|(_, report)| report.indexes.is_empty()) {
+            return Vec::new();
+        }
+        let counted = slots.iter().all(is_counted);
+        let indexes = reports.iter().map(|(_, report)| &report.indexes);
+        IndexStatus::of_reports(indexes, slots.shard_count().into(), counted)
     }
 
     fn hottest_keys(&self, group: GroupId, observed: &Observed) -> Option<Vec<HotKeyStatus>> {

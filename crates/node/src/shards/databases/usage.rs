@@ -18,7 +18,7 @@ const WAIT_REPORT_INTERVAL: Duration = Duration::from_secs(1);
 const WAIT_SHOWN_FOR: Duration = WAIT_REPORT_INTERVAL.saturating_mul(3);
 
 impl Replica {
-    pub(super) fn tally(&self) -> Tally {
+    pub(in crate::shards) fn tally(&self) -> Tally {
         self.applied()
             .tally()
             .copied()

@@ -149,10 +149,14 @@ impl Migrator {
         if !is_applied || !has_voters(replica, voters, cx) || now < self.next_release_at {
             return None;
         }
+        let migration = *migration;
+        let size = own.foreign.minus(growth);
+        if replica.awaits_index_rows(now) {
+            return None;
+        }
         self.pace = Some((serial, Pace::Urgent));
         self.release_asked_at = Some(now);
         let number = migration.number;
-        let size = own.foreign.minus(growth);
         let position = replica.history.end();
         // The source may have gained voters since its last page.
         let mut is_checked = cx.control.allows(Feature::CheckedReleases);

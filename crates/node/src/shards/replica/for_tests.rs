@@ -42,6 +42,7 @@ impl Replica {
         change(&mut result);
         self.applied.advance(&result, LogIndex(u64::MAX));
         self.ownership = result.ownership;
+        self.indexes = result.indexes;
     }
 
     /// Serves a page of a migration without a leadership check.

@@ -2,6 +2,7 @@
 
 use super::Replica;
 use super::load::Load;
+use crate::shards::indexes::pace::Indexer;
 use crate::shards::repair::scrub::Scrub;
 use crate::shards::requests::expiry::Expiry;
 use crate::shards::search::Searches;
@@ -28,6 +29,7 @@ pub(crate) struct Leader {
     pub(in crate::shards) expiry: Expiry,
     pub(in crate::shards) scrub: Scrub,
     pub(in crate::shards) searches: Searches,
+    pub(in crate::shards) indexer: Indexer,
     pub(in crate::shards) sessions_swept_at: Instant,
 }
 
@@ -53,6 +55,7 @@ impl Leader {
             expiry: Expiry::new(),
             scrub: Scrub::new(cx),
             searches: Searches::default(),
+            indexer: Indexer::default(),
             sessions_swept_at: cx.now.instant,
         }
     }

@@ -36,6 +36,7 @@ use flotilla_protocol::ownership::Ownership;
 use flotilla_protocol::watch::Position;
 use flotilla_state_machine::{GroupApplied, ReplicaState};
 use flotilla_storage::store::layout::RowPrefix;
+use flotilla_types::index::Indexes;
 use flotilla_types::{
     IdMap, Instant, LogIndex, NodeId, ReplicaId, ReplicaKey, Role, Term, planted_bug,
 };
@@ -64,6 +65,7 @@ pub(crate) struct Replica {
     applied: Applied,
     /// Entries that the apply thread has not finished: the last index and the bytes of each run.
     applying: VecDeque<(LogIndex, usize)>,
+    indexes: Indexes,
     ownership: Ownership,
     hold: MigrationHold,
     /// Where its current rows are.
@@ -106,6 +108,7 @@ impl Replica {
             clients: Clients::default(),
             waiting: WaitingRequests::default(),
             history: History::default(),
+            indexes: Indexes::default(),
             ownership: Ownership::default(),
             hold: MigrationHold::default(),
             slot_stats: SlotStats::default(),
@@ -132,6 +135,7 @@ impl Replica {
         self.applied.load(state);
         self.history = History::starting_at(Position::of(state.version), state.clock);
         self.ownership = state.ownership.clone();
+        self.indexes = state.indexes.clone();
         self.slot_stats = SlotStats::default();
         self.waiting.load(state, now);
     }
@@ -159,6 +163,7 @@ impl Replica {
         self.waiting.note_applied(applied, current_at, cx.now.instant);
         let (index, term) = applied.applied;
         self.applied.advance(applied, self.group.commit());
+        self.indexes = std::mem::take(&mut applied.indexes);
         if let Some(leader) = &mut self.leader {
             leader.expiry.take_applied(applied);
         }
@@ -237,6 +242,10 @@ impl Replica {
 
     pub(crate) fn applied(&self) -> &Applied {
         &self.applied
+    }
+
+    pub(crate) fn indexes(&self) -> &Indexes {
+        &self.indexes
     }
 
     /// Whether it has applied its own removal from the group.

@@ -33,7 +33,7 @@ impl Serving<'_> {
             return turn.answer(to, reply_of(SearchReply::InDoubt));
         };
         match read.search() {
-            SearchRead::Open { scope, hold, lifetime_ms } => {
+            SearchRead::Open { scope, hold, lifetime_ms, .. } => {
                 let last_index = self.group.last_index();
                 let unproposed = self.clients.pending_keys();
                 let needed =
@@ -63,7 +63,7 @@ impl Serving<'_> {
                     None => turn.answer(to, reply_of(SearchReply::InDoubt)),
                 }
             }
-            SearchRead::Evaluate { .. } | SearchRead::Close { .. } => {
+            SearchRead::Evaluate { .. } | SearchRead::Close { .. } | SearchRead::Review => {
                 unreachable!("only the two rounds wait for a leadership check")
             }
         }

@@ -24,6 +24,7 @@ use flotilla_protocol::request::Reply;
 use flotilla_protocol::restore::ShardState;
 use flotilla_protocol::transaction::ShardReply;
 use flotilla_storage::store::layout::RowPrefix;
+use flotilla_types::index::Indexes;
 use flotilla_types::{Key, ReplicaKey};
 
 /// Borrows them apart from the [`WaitingRequests`], which decide when that is.
@@ -38,6 +39,9 @@ pub(super) struct Serving<'a> {
     /// Set while the replica leads.
     pub(super) expiry: Option<&'a Expiry>,
     pub(super) searches: Option<&'a mut Searches>,
+    /// Set while writers wait for an index that lags by more than this.
+    pub(super) index_lag_max: Option<u64>,
+    pub(super) indexes: &'a Indexes,
     pub(super) hold: &'a mut MigrationHold,
     pub(super) catch_up: Option<&'a mut CatchUp>,
     pub(super) limiters: &'a mut [Limiter],
@@ -50,6 +54,7 @@ impl Replica {
         &'a mut self,
         scans: &'a mut ScanParts,
     ) -> (&'a mut WaitingRequests, Serving<'a>) {
+        let index_lag_max = self.leader.as_ref().and_then(|own| own.indexer.lag_max());
         let leader = self.leader.as_mut();
         let (expiry, searches) = leader.map(|own| (&own.expiry, &mut own.searches)).unzip();
         let shard = Serving {
@@ -62,6 +67,8 @@ impl Replica {
             leader_clock: &self.leader_clock,
             expiry,
             searches,
+            index_lag_max,
+            indexes: &self.indexes,
             hold: &mut self.hold,
             catch_up: self.catch_up.as_mut(),
             limiters: &mut self.limiters,

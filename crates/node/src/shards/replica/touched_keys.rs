@@ -75,6 +75,7 @@ fn affects_all_keys(write: &Request) -> bool {
         | ShardWrite::Forget(_)
         | ShardWrite::Fence(_)
         | ShardWrite::Database(_)
+        | ShardWrite::Index(_)
         | ShardWrite::Session(_) => false,
     }
 }

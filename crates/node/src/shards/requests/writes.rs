@@ -140,10 +140,12 @@ impl Shards {
         self.checkpoints.note_applied(bytes);
         self.checkpoints.note_result(&applied, replica.applied().bytes());
         let proposed_bytes = replica.clients.proposed_bytes();
-        let has_opened = replica.applied().term() != term || replica.is_restoring();
+        let was_restoring = replica.is_restoring();
+        let has_opened = replica.applied().term() != term || was_restoring;
         let was_overdue = replica.is_clock_overdue(cx);
         replica.advance(&mut applied, cx, turn);
         replica.open_expiry(cx, turn);
+        self.indexing.note_applied(replica, was_restoring);
         if applied.has_new_marker || has_opened || has_new_slots {
             replica.report_garbage(turn);
         }

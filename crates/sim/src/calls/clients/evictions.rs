@@ -35,6 +35,11 @@ pub(super) async fn step(client: &Client) {
     }
     let value = "v".repeat(20 + port.below(100) as usize);
     let mut commands = vec![words(&format!("SELECT {}", CACHE + u8::from(port.below(5) == 0)))];
+    // The checker `index rows` then follows the evictions of hashes.
+    if port.allows(Feature::Search) && port.below(4) == 0 {
+        commands.push(words("FT.CREATE hashes PREFIX 1 hash/ SCHEMA 0 TAG 1 TAG"));
+        commands.push(words("FT.SEARCH hashes @0:{vv*} NOCONTENT TIMEOUT 1000"));
+    }
     for _ in 0..3 {
         let [key, other] = [(); 2].map(|()| port.below(6));
         commands.push(words(&match port.below(6) {

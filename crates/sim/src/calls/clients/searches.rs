@@ -40,7 +40,7 @@ struct Step {
 }
 
 pub(super) fn is_expected(error: &Value) -> bool {
-    matches!(error, Value::Error(text) if text.contains("no such index"))
+    matches!(error, Value::Error(text) if text.contains("no such index") || text == "Index already exists")
 }
 
 pub(super) async fn step(client: &Client) {

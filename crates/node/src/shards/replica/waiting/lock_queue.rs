@@ -7,6 +7,7 @@
 
 use super::WaitingRequests;
 use super::locks::{Holder, LOCKS_FULL};
+use crate::shards::indexes::pace::adds_to_lag;
 use crate::shards::replica::clients::{NOT_CONFIRMED, Waiting};
 use crate::shards::replica::kinds::{ShardRequest, WriteRequest};
 use crate::shards::replica::serving::Serving;
@@ -217,6 +218,8 @@ enum Obstacle<'a> {
     Hold,
     /// A new replica cannot catch up with the writes.
     CatchUp,
+    /// An index cannot keep up with them.
+    IndexLag,
     /// The writers of a database with a limit are slowed.
     Limit(Space, Option<WaitCause>),
     FullQuota(Failure),
@@ -258,6 +261,10 @@ impl Obstacle<'_> {
             }
             Obstacle::CatchUp => {
                 let detail = "writes are slowed until a new replica has caught up: try again";
+                return Failure::not_applied(FailureReason::Overloaded, detail);
+            }
+            Obstacle::IndexLag => {
+                let detail = "writes are slowed until an index has caught up: try again";
                 return Failure::not_applied(FailureReason::Overloaded, detail);
             }
             Obstacle::Limit(database, cause) => return Failure::cache_is_slowed(*database, *cause),
@@ -401,7 +408,7 @@ impl WaitingRequests {
                 return Verdict::Refuse(Obstacle::Queue.failure());
             }
             Obstacle::UnknownLocks | Obstacle::Hold | Obstacle::CatchUp => true,
-            Obstacle::OldClock | Obstacle::Limit(..) => true,
+            Obstacle::OldClock | Obstacle::Limit(..) | Obstacle::IndexLag => true,
             Obstacle::Holder(holder) => holder.stuck_on.is_none() && (holder.is_decided || !is_try),
             Obstacle::Queue => !is_try,
             Obstacle::FullQuota(_) => false,
@@ -462,6 +469,9 @@ impl WaitingRequests {
         if let Waiting::Request(waiter, request) = waiting {
             if shard.catch_up.as_ref().is_some_and(|catch_up| catch_up.delays(request, cx)) {
                 return Some(Obstacle::CatchUp);
+            }
+            if shard.index_lag_max.is_some_and(|max| adds_to_lag(request, shard.indexes, max)) {
+                return Some(Obstacle::IndexLag);
             }
             for limiter in &*shard.limiters {
                 if limiter.delays(request, &|key| self.rewrites.length_of(key), cx) {

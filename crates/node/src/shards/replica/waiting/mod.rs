@@ -49,7 +49,7 @@ pub(crate) enum Wake {
     },
     /// The holder of a reservation has sent its commit, or has given up.
     Released(ReservationId),
-    /// Writes that were slowed for a replica, a database or a search may continue.
+    /// Writes that were slowed for a replica, a database, an index or a search may continue.
     Credit,
     LeadershipLost,
 }

@@ -3,19 +3,20 @@
 //! A step carries all that it needs, so a leader keeps nothing but the view. The client's node
 //! decides whether another one follows.
 
+mod scan;
+
+pub use scan::Cursor;
+
 use crate::document::Document;
-use crate::error::shown;
 use crate::fields::Fields;
-use crate::hash::{self, ReadHash};
-use crate::limits::HASH_BYTES_MAX;
 use crate::query::Verdict;
-use crate::{Content, Error, Hit, Schema, Search, Statistics, WantedPage};
+use crate::rows::{Stop, read_document, value_bytes};
+use crate::{Content, Hit, Horizon, Rows, Schema, Search, Statistics, WantedPage};
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
+use flotilla_types::index::IndexId;
 use flotilla_types::wire::{DecodeError, decode_with_format, encode_with_format};
-use flotilla_types::{
-    Key, KeyRange, Pages, PlantedFault, Space, Stored, Tag, Timestamp, ValueType, planted_bug,
-};
+use flotilla_types::{Key, Space, Stored, Tag, Timestamp, planted_bug};
 use std::collections::{BTreeMap, BTreeSet};
 
 const FORMAT: u8 = 1;
@@ -25,33 +26,6 @@ const STEP_BYTES: usize = 1 << 20;
 const CONDITIONS_PER_READ: usize = 16;
 /// A check ends in doubt after reading this many steps' worth of old values.
 const CHECK_STEPS_MAX: usize = 4;
-const DUE_KEYS_MAX: usize = 128;
-
-/// The keys of one shard at one moment, without those that had expired by then.
-pub trait Rows {
-    type Error;
-
-    fn get(&self, key: &Key) -> Result<Option<Stored>, Self::Error>;
-
-    /// The first values of this type in the ranges, which are in order. It stops after passing
-    /// `bytes_max` bytes of any rows.
-    fn list(
-        &self,
-        ranges: &[KeyRange],
-        value_type: ValueType,
-        bytes_max: usize,
-    ) -> Result<Listing, Self::Error>;
-
-    fn has_fault(&self, _fault: PlantedFault) -> bool {
-        false
-    }
-}
-
-pub struct Listing {
-    pub rows: Vec<(Key, Stored)>,
-    /// The last key that it has passed, if more may follow.
-    pub stopped_at: Option<Key>,
-}
 
 /// What has happened under the prefixes of the index since the view was taken.
 #[derive(Debug, Default)]
@@ -71,6 +45,7 @@ pub struct Write {
 
 #[derive(Clone, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
 pub struct Task {
+    pub index: IndexId,
     pub database: Space,
     /// The words of [`Schema::parse`].
     pub definition: Vec<Bytes>,
@@ -92,12 +67,15 @@ pub enum Step {
 
 #[derive(Clone, Debug, Default, PartialEq, BorshSerialize, BorshDeserialize)]
 pub struct Scan {
-    pub after: Option<Key>,
+    /// `None` in the first step.
+    pub from: Option<Cursor>,
     pub output: Output,
     /// A match that has expired by this clock conflicts.
     pub checked_until: Timestamp,
     /// A match must have no field that was due at this time.
     pub requested_at: Timestamp,
+    /// From the hits of all earlier steps.
+    pub horizon: Option<Horizon>,
 }
 
 /// What a scan returns besides its counts.
@@ -108,6 +86,8 @@ pub enum Output {
     Statistics,
     /// Its best matches. Their scores use these statistics of all shards.
     Hits(Statistics),
+    /// Nothing else. Its query must be `*`.
+    Counts,
 }
 
 #[derive(Clone, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
@@ -116,7 +96,7 @@ pub enum Answer {
     Unchanged(Timestamp),
     /// The result may have changed since the view was taken.
     Conflict,
-    Scanned(Scanned),
+    Scanned(Box<Scanned>),
     Loaded(Vec<Content>),
     /// The step must be repeated with these pages.
     NeedsPages(Vec<WantedPage>),
@@ -128,6 +108,7 @@ pub enum Answer {
 
 #[derive(Clone, Debug, Default, PartialEq, BorshSerialize, BorshDeserialize)]
 pub struct Scanned {
+    /// With `KNN`, it may omit those beyond the horizon.
     pub matches: u64,
     /// Documents that meet the conditions, but do not fit the schema.
     pub rejected: u64,
@@ -135,27 +116,19 @@ pub struct Scanned {
     pub rejection: Option<Rejection>,
     pub statistics: Statistics,
     pub hits: Vec<Hit>,
-    /// The next step begins after this key. `None` after the last step.
-    pub stopped_at: Option<Key>,
+    /// Those of the first hits, if they are small. That saves a round trip.
+    pub contents: Vec<Content>,
+    /// Only from the first step: the keys with index rows, and whether others have yet to get them.
+    pub indexed: u64,
+    pub is_backfilling: bool,
+    /// `None` after the last step.
+    pub next: Option<Cursor>,
 }
 
 #[derive(Clone, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
 pub struct Rejection {
     pub key: Key,
     pub cause: String,
-}
-
-/// Why a step ends early.
-enum Stop<E> {
-    Rows(E),
-    Refused(Error),
-    NeedsPages(Vec<WantedPage>),
-}
-
-impl<E> From<Error> for Stop<E> {
-    fn from(error: Error) -> Stop<E> {
-        Stop::Refused(error)
-    }
 }
 
 struct Run<'a, R> {
@@ -194,6 +167,7 @@ impl Task {
             Ok(answer) => Ok(answer),
             Err(Stop::Refused(error)) => Ok(Answer::Refused(error.to_string())),
             Err(Stop::NeedsPages(pages)) => Ok(Answer::NeedsPages(pages)),
+            Err(Stop::Conflict) => Ok(Answer::Conflict),
             Err(Stop::Rows(error)) => Err(error),
         }
     }
@@ -205,8 +179,8 @@ impl Task {
         let mut run = Run { task: self, search: &search, rows, bytes_max, read_bytes: 0 };
         match &self.step {
             Step::Check => run.check(changes),
-            Step::Scan(scan) => run.scan(scan),
-            Step::Load(keys) => run.load(keys),
+            Step::Scan(scan) => scan::run(&mut run, scan),
+            Step::Load(keys) => run.load(keys).map(Answer::Loaded),
         }
     }
 }
@@ -267,77 +241,10 @@ impl<R: Rows> Run<'_, R> {
         Ok(net)
     }
 
-    fn scan(&mut self, scan: &Scan) -> Result<Answer, Stop<R::Error>> {
-        let search = self.search;
-        let ranges = self.ranges_after(scan.after.as_ref());
-        let Listing { rows, stopped_at } = self
-            .rows
-            .list(&ranges, search.schema.value_type, self.bytes_max)
-            .map_err(Stop::Rows)?;
-        let mut scanned = Scanned { stopped_at, ..Scanned::default() };
-        let mut ranking = search.ranking();
-        let mut due = Vec::new();
-        let mut last = None;
-        for (key, Stored { head, value }) in rows {
-            let Some(document) = self.read_next(&key, head.tag, &value)? else {
-                scanned.stopped_at = last;
-                break;
-            };
-            let fields = Fields::new(search.schema, &document);
-            match search.query.judge(&fields) {
-                Verdict::Mismatch => {}
-                Verdict::Rejected => {
-                    scanned.rejected += 1;
-                    scanned.rejection.get_or_insert_with(|| rejection(&key, &fields));
-                }
-                Verdict::Match if head.is_expired(scan.checked_until) => {
-                    return Ok(Answer::Conflict);
-                }
-                Verdict::Match if document.has_field_due_at(scan.requested_at) => {
-                    due.push(key.clone());
-                }
-                Verdict::Match => {
-                    scanned.matches += 1;
-                    match &scan.output {
-                        Output::Hits(all) => {
-                            ranking.add(search.hit(key.clone(), head.version, &fields, all))
-                        }
-                        Output::Statistics => {
-                            scanned.statistics.count(&search.query.count_terms(&fields))
-                        }
-                    }
-                }
-            }
-            self.read_bytes += document.finish(key.as_bytes())?;
-            last = Some(key);
-        }
-        if !due.is_empty() {
-            due.truncate(DUE_KEYS_MAX);
-            return Ok(Answer::Due(due));
-        }
-        scanned.hits = ranking.into_candidates();
-        Ok(Answer::Scanned(scanned))
-    }
-
-    fn ranges_after(&self, after: Option<&Key>) -> Vec<KeyRange> {
-        let rest_of = |prefix: &Bytes| {
-            let range = KeyRange::of_prefix(prefix).in_space(self.task.database);
-            match after {
-                Some(key) => range.intersection(&range.behind(key.as_bytes())),
-                None => range,
-            }
-        };
-        let prefixes = self.search.schema.distinct_prefixes();
-        prefixes.iter().map(rest_of).filter(|range| !range.is_empty()).collect()
-    }
-
-    fn load(&mut self, keys: &[Key]) -> Result<Answer, Stop<R::Error>> {
+    fn load(&mut self, keys: &[Key]) -> Result<Vec<Content>, Stop<R::Error>> {
         let mut contents = Vec::new();
         for key in keys {
-            let stored = self.rows.get(key).map_err(Stop::Rows)?;
-            let Some(stored) = stored.filter(|stored| self.is_indexed(stored.head.tag)) else {
-                return Ok(Answer::Conflict);
-            };
+            let stored = self.find(key)?.ok_or(Stop::Conflict)?;
             let Some(document) = self.read_next(key, stored.head.tag, &stored.value)? else {
                 break;
             };
@@ -345,7 +252,17 @@ impl<R: Rows> Run<'_, R> {
             self.read_bytes += content.bytes() + document.finish(key.as_bytes())?;
             contents.push(content);
         }
-        Ok(Answer::Loaded(contents))
+        Ok(contents)
+    }
+
+    /// `None` unless it has the type of the index.
+    fn find(&self, key: &Key) -> Result<Option<Stored>, Stop<R::Error>> {
+        let stored = self.rows.get(key).map_err(Stop::Rows)?;
+        Ok(stored.filter(|stored| self.is_indexed(stored.head.tag)))
+    }
+
+    fn is_spent(&self) -> bool {
+        self.read_bytes >= self.bytes_max
     }
 
     fn is_indexed(&self, tag: Tag) -> bool {
@@ -360,7 +277,7 @@ impl<R: Rows> Run<'_, R> {
         value: &Bytes,
     ) -> Result<Option<Document>, Stop<R::Error>> {
         let is_first = self.read_bytes == 0;
-        if self.read_bytes >= self.bytes_max {
+        if self.is_spent() {
             return Ok(None);
         }
         match self.read(key, tag, value) {
@@ -370,35 +287,7 @@ impl<R: Rows> Run<'_, R> {
     }
 
     fn read(&mut self, key: &Key, tag: Tag, value: &Bytes) -> Result<Document, Stop<R::Error>> {
-        let name = || shown(key.as_bytes());
-        let invalid = || Error::new(format!("the value of {} is invalid", name())).into();
-        let bytes = value.len().saturating_add(Pages::bytes_below(tag, value) as usize);
-        self.read_bytes += key.as_bytes().len() + bytes;
-        if tag.value_type == ValueType::Json {
-            return Document::of_json(value).ok_or_else(invalid);
-        }
-        if bytes > HASH_BYTES_MAX {
-            let subject = format!("the hash {} under the index's prefix", name());
-            let error = Error::over_limit(subject, HASH_BYTES_MAX, "bytes");
-            return Err(Error::new(format!("{error}: give the index a PREFIX without it")).into());
-        }
-        let load = |wanted: &WantedPage| {
-            let page = match self.task.pages.get(&wanted.key) {
-                Some(page) => Some(page.clone()),
-                None => self.rows.get(&wanted.key)?.map(|stored| stored.value),
-            };
-            Ok(page.filter(|page| wanted.accepts(page)))
-        };
-        match hash::read(tag, value, load).map_err(Stop::Rows)? {
-            ReadHash::Whole(hash) => Ok(Document::of_hash(hash)),
-            ReadHash::Lacks(pages) => Err(Stop::NeedsPages(pages)),
-            ReadHash::Invalid => Err(invalid()),
-        }
+        self.read_bytes += key.as_bytes().len() + value_bytes(tag, value);
+        read_document(self.rows, &self.task.pages, key, tag, value)
     }
-}
-
-fn rejection(key: &Key, fields: &Fields) -> Rejection {
-    let field = fields.first_invalid().expect("the document is rejected");
-    let (kind, name) = (field.kind.name(), shown(&field.name));
-    Rejection { key: key.clone(), cause: format!("a value does not fit the {kind} field `{name}`") }
 }

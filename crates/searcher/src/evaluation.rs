@@ -1,11 +1,10 @@
 //! Runs a search on all shards, step by step, and starts again until its result is exact.
 
-use super::definitions::{Index, delete_if};
-use super::views::{RETRY_PAUSE, Setback, View, Views, wrong_answer};
-use crate::Service;
+use crate::definitions::delete_if;
+use crate::views::{RETRY_PAUSE, Setback, View, Views, wrong_answer};
+use crate::{Error, Index, Searcher};
 use bytes::Bytes;
-use flotilla_api::redis::Value;
-use flotilla_executor::purge;
+use flotilla_executor::{purge, write_timeout};
 use flotilla_gateway::{RequestPermit, requests, timeout_at};
 use flotilla_protocol::request::{Failure, FailureReason};
 use flotilla_protocol::search::HoldId;
@@ -26,34 +25,39 @@ const CONFLICTS_BEFORE_HOLD: u32 = 2;
 const STEPS_MAX: usize = 8;
 /// The keys that one request loads or deletes.
 const KEYS_MAX: usize = 1_000;
+/// Of the contents that arrive with their hits. Many of them are not on the page.
+const EARLY_CONTENT_BYTES_MAX: usize = 256 << 10;
 const TOO_MANY_KEYS: &str = "the shards did not read the keys of the index in that time";
 
-/// The search for [`Evaluation::count`].
-pub(super) const COUNT_ALL: [&str; 6] = ["*", "LIMIT", "0", "0", "TIMEOUT", "0"];
-/// The search for [`Evaluation::delete_matches`]. Its limit is more than one step can find.
-pub(super) const FIND_ALL: [&str; 6] = ["*", "LIMIT", "0", "1000000", "TIMEOUT", "0"];
+const COUNT_ALL: [&str; 6] = ["*", "LIMIT", "0", "0", "TIMEOUT", "0"];
+/// Its limit is more than one step can find.
+const FIND_ALL: [&str; 6] = ["*", "LIMIT", "0", "1000000", "TIMEOUT", "0"];
 
-pub(super) struct Evaluation<'a> {
-    service: &'a Service,
+struct Evaluation<'a> {
+    searcher: &'a Searcher<'a>,
     index: &'a Index,
     words: &'a [Bytes],
     search: &'a Search<'a>,
     deadline: Cell<Instant>,
 }
 
-pub(super) struct Results {
+pub struct Results {
     /// Over all pages.
-    pub(super) total: u64,
-    pub(super) hits: Vec<Hit>,
+    pub total: u64,
+    pub hits: Vec<Hit>,
     /// Empty if the search asks for none.
-    pub(super) contents: BTreeMap<Key, Content>,
+    pub contents: BTreeMap<Key, Content>,
 }
 
 #[derive(Default)]
-pub(super) struct Counts {
-    pub(super) matches: u64,
-    pub(super) rejected: u64,
-    pub(super) rejection: Option<Rejection>,
+pub struct Counts {
+    pub matches: u64,
+    pub rejected: u64,
+    pub rejection: Option<Rejection>,
+    /// Whether a shard still builds its rows, or has yet to begin.
+    pub is_backfilling: bool,
+    /// The keys that have rows.
+    indexed: u64,
 }
 
 /// The results that a try has collected.
@@ -62,72 +66,100 @@ struct Memory {
     bytes_max: usize,
 }
 
-impl<'a> Evaluation<'a> {
-    pub(super) fn new(
-        service: &'a Service,
-        index: &'a Index,
-        words: &'a [Bytes],
-        search: &'a Search<'a>,
-    ) -> Evaluation<'a> {
-        let deadline = Cell::new(service.node.now() + search.timeout);
-        Evaluation { service, index, words, search, deadline }
+impl Counts {
+    pub fn backfill_percent(&self) -> u8 {
+        let percent = 100 * self.indexed / (self.matches + self.rejected).max(1);
+        if self.is_backfilling { percent.min(99) as u8 } else { 100 }
     }
 
-    /// The documents that matched at one moment during this call.
-    pub(super) async fn search(&self) -> Result<Results, Value> {
-        let requested_at = self.service.node.agreed_time();
-        self.repeat(async |needs_hold| {
-            let hold = needs_hold.then(|| HoldId(self.service.random_id() as u64));
-            let mut views = self.open(hold).await?;
+    fn add(&mut self, scanned: Scanned) {
+        self.matches += scanned.matches;
+        self.rejected += scanned.rejected;
+        self.rejection = scanned.rejection.or(self.rejection.take());
+        self.is_backfilling |= scanned.is_backfilling;
+        self.indexed += scanned.indexed;
+    }
+}
+
+impl Searcher<'_> {
+    /// The documents that matched at one moment during this call. `search` comes from the words.
+    pub async fn search(
+        &self,
+        index: &Index,
+        words: &[Bytes],
+        search: &Search<'_>,
+    ) -> Result<Results, Error> {
+        let evaluation = Evaluation::new(self, index, words, search);
+        let requested_at = self.node.agreed_time();
+        let attempt = async |needs_hold: bool| {
+            let hold = needs_hold.then(|| HoldId(self.random_number()));
+            let mut views = evaluation.open(hold).await?;
             views.check().await?;
-            self.collect(&views, requested_at).await
-        })
-        .await
+            evaluation.collect(&views, requested_at).await
+        };
+        evaluation.repeat(attempt).await
     }
 
     /// Sees each shard at its own moment, so it holds no writer.
-    pub(super) async fn count(&self) -> Result<Counts, Value> {
-        let scan = Scan::default();
-        self.repeat(async |_| {
+    pub async fn count(&self, index: &Index) -> Result<Counts, Error> {
+        let words = COUNT_ALL.map(Bytes::from);
+        let search = Search::parse(&index.schema, &words)?;
+        let evaluation = Evaluation::new(self, index, &words, &search);
+        let scan = || Scan { output: Output::Counts, ..Scan::default() };
+        let attempt = async |_| {
             let counts = RefCell::new(Counts::default());
-            let add = async |scanned: Scanned| {
-                let mut counts = counts.borrow_mut();
-                counts.matches += scanned.matches;
-                counts.rejected += scanned.rejected;
-                counts.rejection = scanned.rejection.or(counts.rejection.take());
+            let add = async |scanned| {
+                counts.borrow_mut().add(scanned);
                 Ok(())
             };
-            scan_all(&self.open(None).await?, &scan, add).await?;
+            scan_all(&evaluation.open(None).await?, scan, add).await?;
             Ok(counts.take())
-        })
-        .await
+        };
+        evaluation.repeat(attempt).await
     }
 
     /// It is not atomic, and continues for as long as it makes progress.
-    pub(super) async fn delete_matches(&self, relief: Relief) -> Result<(), Value> {
-        let scan = Scan { output: Output::Hits(Statistics::default()), ..Scan::default() };
+    pub async fn delete_documents(&self, index: &Index, relief: Relief) -> Result<(), Error> {
+        let words = FIND_ALL.map(Bytes::from);
+        let search = Search::parse(&index.schema, &words)?;
+        let evaluation = Evaluation::new(self, index, &words, &search);
+        let scan = || Scan { output: Output::Hits(Statistics::default()), ..Scan::default() };
         let delete = async |scanned: Scanned| {
             for hits in scanned.hits.chunks(KEYS_MAX) {
                 let delete = |hit: &Hit| Operation::Write(delete_if(hit.key.clone(), hit.version));
                 let deletes = requests::run(hits.iter().map(delete).collect());
-                self.service.submit(deletes.with_relief(relief))?.await?;
-                self.deadline.set(self.service.node.now() + self.search.timeout);
+                let timeout = write_timeout(&*self.node, hits.iter().map(|hit| &hit.key));
+                self.submit(deletes.with_relief(relief), timeout)?.await?;
+                evaluation.deadline.set(self.node.now() + search.timeout);
             }
             Ok(())
         };
-        self.repeat(async |_| scan_all(&self.open(None).await?, &scan, &delete).await).await
+        let attempt = async |_| scan_all(&evaluation.open(None).await?, scan, &delete).await;
+        evaluation.repeat(attempt).await
+    }
+}
+
+impl<'a> Evaluation<'a> {
+    fn new(
+        searcher: &'a Searcher<'a>,
+        index: &'a Index,
+        words: &'a [Bytes],
+        search: &'a Search<'a>,
+    ) -> Evaluation<'a> {
+        let deadline = Cell::new(searcher.node.now() + search.timeout);
+        Evaluation { searcher, index, words, search, deadline }
     }
 
     async fn open(&self, hold: Option<HoldId>) -> Result<Views<'a>, Setback> {
-        Views::open(&*self.service.node, self.index, self.words, self.deadline.get(), hold).await
+        Views::open(&*self.searcher.node, self.index, self.words, self.deadline.get(), hold).await
     }
 
     /// `attempt` learns whether it should hold back the writers.
     async fn repeat<T>(
         &self,
         attempt: impl AsyncFn(bool) -> Result<T, Setback>,
-    ) -> Result<T, Value> {
-        let node = &*self.service.node;
+    ) -> Result<T, Error> {
+        let node = &*self.searcher.node;
         let mut conflicts = 0;
         let mut cause = TOO_MANY_KEYS.to_owned();
         loop {
@@ -141,7 +173,7 @@ impl<'a> Evaluation<'a> {
             let pause = match setback {
                 Setback::Final(reply) => return Err(reply),
                 Setback::Failed(failure) if !is_temporary(&failure) => {
-                    return Err(self.service.failure_reply(failure));
+                    return Err(Error::Failed(failure));
                 }
                 // The deadline has ended this try. The cause is the one that has taken more time.
                 Setback::Failed(Failure { reason: FailureReason::Timeout, .. })
@@ -173,7 +205,7 @@ impl<'a> Evaluation<'a> {
                 let ms = self.search.timeout.as_millis();
                 let detail = format!("the search has reached its TIMEOUT of {ms} ms: {cause}");
                 let failure = Failure::not_applied(FailureReason::Timeout, detail);
-                return Err(self.service.failure_reply(failure));
+                return Err(Error::Failed(failure));
             }
             if !pause.is_zero() {
                 node.sleep(pause).await;
@@ -182,34 +214,45 @@ impl<'a> Evaluation<'a> {
     }
 
     async fn collect(&self, views: &Views<'_>, time: Timestamp) -> Result<Results, Setback> {
-        let mut scan = Scan { requested_at: time, ..Scan::default() };
+        let count_terms = || Scan { requested_at: time, ..Scan::default() };
         let statistics = RefCell::new(Statistics::default());
         if self.search.needs_statistics() {
             let add = async |scanned: Scanned| {
                 statistics.borrow_mut().add(&scanned.statistics);
                 Ok(())
             };
-            scan_all(views, &scan, add).await?;
+            scan_all(views, count_terms, add).await?;
         }
-        scan.output = Output::Hits(statistics.into_inner());
 
-        let bytes_max = self.service.settings().call_limits.reply_bytes_max;
-        let memory = RefCell::new(Memory { permit: self.service.admit(0)?, bytes_max });
+        let permit = self.searcher.admission.admit_bytes(0)?;
+        let memory = RefCell::new(Memory { permit, bytes_max: self.searcher.result_bytes_max });
         let ranking = RefCell::new(self.search.ranking());
+        let contents = RefCell::new(BTreeMap::new());
+        let content_bytes = Cell::new(0);
         let matches = Cell::new(0);
+        let find_hits = || Scan {
+            output: Output::Hits(statistics.borrow().clone()),
+            horizon: ranking.borrow_mut().horizon(),
+            ..count_terms()
+        };
         let add = async |scanned: Scanned| {
             matches.update(|matches| matches + scanned.matches);
+            for (hit, content) in scanned.hits.iter().zip(scanned.contents) {
+                if content_bytes.get() < EARLY_CONTENT_BYTES_MAX {
+                    content_bytes.update(|bytes| bytes + content.bytes());
+                    contents.borrow_mut().insert(hit.key.clone(), content);
+                }
+            }
             let mut ranking = ranking.borrow_mut();
             for hit in scanned.hits {
                 ranking.add(hit);
             }
-            memory.borrow_mut().raise_to(ranking.bytes())
+            memory.borrow_mut().raise_to(ranking.bytes() + content_bytes.get())
         };
-        scan_all(views, &scan, add).await?;
+        scan_all(views, find_hits, add).await?;
         let total = ranking.borrow().total(matches.get());
         let hits = ranking.into_inner().into_page();
 
-        let contents = RefCell::default();
         if self.search.has_content() {
             for_each_view(views, async |view| load(views, view, &hits, &contents, &memory).await)
                 .await?;
@@ -225,22 +268,22 @@ async fn for_each_view<'v>(
     stream::iter(views.iter()).map(Ok).try_for_each_concurrent(STEPS_MAX, |view| work(view)).await
 }
 
-/// Passes the result of each step to `add`.
+/// Gets each step from `next`, and passes its result to `add`.
 async fn scan_all(
     views: &Views<'_>,
-    scan: &Scan,
+    next: impl Fn() -> Scan,
     add: impl AsyncFn(Scanned) -> Result<(), Setback>,
 ) -> Result<(), Setback> {
     let scan_shard = async |view: &View| {
-        let mut scan = Scan { checked_until: view.checked_until, ..scan.clone() };
+        let mut from = None;
         while !views.is_late() {
-            let Answer::Scanned(mut scanned) = views.run(view, Step::Scan(scan.clone())).await?
-            else {
+            let scan = Scan { from: from.take(), checked_until: view.checked_until, ..next() };
+            let Answer::Scanned(mut scanned) = views.run(view, Step::Scan(scan)).await? else {
                 return Err(wrong_answer());
             };
-            scan.after = scanned.stopped_at.take();
-            add(scanned).await?;
-            if scan.after.is_none() {
+            from = scanned.next.take();
+            add(*scanned).await?;
+            if from.is_none() {
                 return Ok(());
             }
         }
@@ -249,7 +292,7 @@ async fn scan_all(
     for_each_view(views, scan_shard).await
 }
 
-/// Adds the contents of the hits in one shard.
+/// Adds the missing contents of the hits in one shard.
 async fn load(
     views: &Views<'_>,
     view: &View,
@@ -257,8 +300,8 @@ async fn load(
     contents: &RefCell<BTreeMap<Key, Content>>,
     memory: &RefCell<Memory>,
 ) -> Result<(), Setback> {
-    let keys: Vec<Key> =
-        hits.iter().map(|hit| &hit.key).filter(|key| view.has_key(key)).cloned().collect();
+    let is_missing = |key: &&Key| view.has_key(key) && !contents.borrow().contains_key(key);
+    let keys: Vec<Key> = hits.iter().map(|hit| &hit.key).filter(is_missing).cloned().collect();
     let mut rest = &keys[..];
     while !rest.is_empty() {
         let asked = &rest[..rest.len().min(KEYS_MAX)];
@@ -280,11 +323,7 @@ impl Memory {
 
     fn add(&mut self, bytes: usize) -> Result<(), Setback> {
         if self.permit.bytes() + bytes > self.bytes_max {
-            return Err(Setback::Final(Value::error(format_args!(
-                "the results exceed the limit of {} bytes: lower LIMIT, use RETURN, or raise \
-                 --memory-bytes",
-                self.bytes_max
-            ))));
+            return Err(Setback::Final(Error::TooManyResults(self.bytes_max)));
         }
         Ok(self.permit.grow(bytes)?)
     }

@@ -3,10 +3,9 @@
 //! The first round takes the views. The second begins when all have answered, and asks whether a
 //! write has affected the result since. If none has, all views were true between the rounds.
 
-use super::definitions::Index;
+use crate::{Error, Index};
 use bytes::Bytes;
 use flotilla_api::http::TIMEOUT_DEFAULT;
-use flotilla_api::redis::Value;
 use flotilla_gateway::{Gateway, PendingResult, TypedRequest, on_behalf_of, requests, timeout_at};
 use flotilla_protocol::request::{Failure, FailureReason};
 use flotilla_protocol::search::{HoldId, Scope, SearchRead, SearchReply, ViewId};
@@ -17,20 +16,19 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// After a failure, or a conflict in spite of a hold.
-pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(20);
+pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(20);
 /// The pages that are fetched at once.
 const PAGES_MAX: usize = 64;
 
 /// Why a try has ended without a result.
-pub(super) enum Setback {
+pub(crate) enum Setback {
     /// A write may have affected the result.
     Conflict,
     HoldLater(Duration),
     /// These matches have expired fields.
     Due(Vec<Key>),
     Failed(Failure),
-    /// The reply to the command.
-    Final(Value),
+    Final(Error),
 }
 
 impl From<Failure> for Setback {
@@ -40,7 +38,7 @@ impl From<Failure> for Setback {
 }
 
 /// Dropping it closes the views, and ends the hold.
-pub(super) struct Views<'a> {
+pub(crate) struct Views<'a> {
     node: &'a dyn Gateway,
     index: &'a Index,
     search: &'a [Bytes],
@@ -49,16 +47,16 @@ pub(super) struct Views<'a> {
     shards: Vec<View>,
 }
 
-pub(super) struct View {
+pub(crate) struct View {
     shard: ShardId,
     scope: Scope,
     id: Option<ViewId>,
     /// The shard's clock in the second round.
-    pub(super) checked_until: Timestamp,
+    pub(crate) checked_until: Timestamp,
 }
 
 impl View {
-    pub(super) fn has_key(&self, key: &Key) -> bool {
+    pub(crate) fn has_key(&self, key: &Key) -> bool {
         self.scope.slots.has_key(key)
     }
 
@@ -69,7 +67,7 @@ impl View {
 
 impl<'a> Views<'a> {
     /// The first round. One shard needs no second one, and so no hold.
-    pub(super) async fn open(
+    pub(crate) async fn open(
         node: &'a dyn Gateway,
         index: &'a Index,
         search: &'a [Bytes],
@@ -86,7 +84,8 @@ impl<'a> Views<'a> {
         let mut views = Views { node, index, search, deadline, hold, shards };
         let lifetime_ms = deadline.saturating_since(node.now()).as_millis() as u32;
         let open = |view: &View| {
-            let read = SearchRead::Open { scope: view.scope.clone(), hold, lifetime_ms };
+            let scope = view.scope.clone();
+            let read = SearchRead::Open { index: index.id, scope, hold, lifetime_ms };
             // Only the reply names the view, so it must arrive even if the client has left.
             on_behalf_of(node, None, || views.send(requests::search(view.shard, read)))
         };
@@ -110,7 +109,7 @@ impl<'a> Views<'a> {
 
     /// The second round. It also checks that the index still exists, because a flush or
     /// `FT.DROPINDEX DD` deletes its documents one after the other.
-    pub(super) async fn check(&mut self) -> Result<(), Setback> {
+    pub(crate) async fn check(&mut self) -> Result<(), Setback> {
         let definition = self.send(requests::get(self.index.key()));
         let mut needs_round = self.shards.len() > 1;
         planted_bug!(self.node, SearchInOneRound, needs_round = false);
@@ -136,12 +135,12 @@ impl<'a> Views<'a> {
         self.index.check_row(definition.await?.row).map_err(Setback::Final)
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = &View> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &View> {
         self.shards.iter()
     }
 
     /// Runs a step, with the pages that it needs from other shards.
-    pub(super) async fn run(&self, view: &View, step: Step) -> Result<Answer, Setback> {
+    pub(crate) async fn run(&self, view: &View, step: Step) -> Result<Answer, Setback> {
         let mut task = self.task(step);
         loop {
             let read = SearchRead::Evaluate { view: view.id(), task: task.encode() };
@@ -178,6 +177,7 @@ impl<'a> Views<'a> {
 
     fn task(&self, step: Step) -> Task {
         Task {
+            index: self.index.id,
             database: self.index.database,
             definition: self.index.words.clone(),
             search: self.search.to_vec(),
@@ -198,7 +198,7 @@ impl<'a> Views<'a> {
         request.send(self.node, time_left.min(TIMEOUT_DEFAULT))
     }
 
-    pub(super) fn is_late(&self) -> bool {
+    pub(crate) fn is_late(&self) -> bool {
         self.node.now() >= self.deadline
     }
 }
@@ -219,11 +219,11 @@ fn answer_of(reply: SearchReply) -> Result<Answer, Setback> {
     match Answer::decode(bytes).map_err(|_| wrong_answer())? {
         Answer::Conflict => Err(Setback::Conflict),
         Answer::Due(keys) => Err(Setback::Due(keys)),
-        Answer::Refused(message) => Err(Setback::Final(Value::error(message))),
+        Answer::Refused(message) => Err(Setback::Final(Error::Refused(message))),
         answer => Ok(answer),
     }
 }
 
-pub(super) fn wrong_answer() -> Setback {
+pub(crate) fn wrong_answer() -> Setback {
     Setback::Failed(Failure::wrong_reply(Outcome::NotApplied))
 }

@@ -1,0 +1,230 @@
+//! The definition of an index as JSON.
+
+use bytes::Bytes;
+use flotilla_api::http::JsonBody;
+use flotilla_api::{ErrorCode, Problem};
+use flotilla_protocol::status::IndexStatus;
+use flotilla_search::{Field, Kind, Schema};
+use flotilla_types::ValueType;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Definition {
+    #[serde(default, rename = "type")]
+    key_type: KeyType,
+    prefix: Option<String>,
+    #[serde(default)]
+    prefixes: Vec<String>,
+    /// Each is the name of a type, or [`Options`].
+    fields: BTreeMap<String, Value>,
+    stopwords: Option<Vec<String>>,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum KeyType {
+    #[default]
+    Json,
+    Hash,
+}
+
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Options {
+    #[serde(rename = "type")]
+    kind: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    path: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    separator: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    case_sensitive: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    weight: Option<f64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    stem: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    dimensions: Option<usize>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    metric: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    precision: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    index_missing: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    index_empty: Option<bool>,
+}
+
+/// Returns the words of `FT.CREATE`.
+pub(super) fn parse(text: &[u8]) -> Result<Vec<Bytes>, Problem> {
+    let invalid =
+        |detail| Problem::new(ErrorCode::BadBody, format!("invalid definition: {detail}"));
+    let Definition { key_type, prefix, mut prefixes, fields, stopwords } =
+        JsonBody::decode("definition", text)?.parse()?;
+    prefixes.extend(prefix);
+    if prefixes.is_empty() {
+        return Err(invalid("expected a prefix; the empty one covers all keys".to_owned()));
+    }
+    if fields.is_empty() {
+        return Err(invalid(r#"expected fields, such as {"price":"numeric"}"#.to_owned()));
+    }
+    let mut words = vec!["ON".to_owned()];
+    words.push(if key_type == KeyType::Json { "JSON" } else { "HASH" }.to_owned());
+    for (option, list) in [("PREFIX", Some(prefixes)), ("STOPWORDS", stopwords)] {
+        if let Some(list) = list {
+            words.extend([option.to_owned(), list.len().to_string()]);
+            words.extend(list);
+        }
+    }
+    words.push("SCHEMA".to_owned());
+    for (name, field) in fields {
+        let own = words_of_field(&name, field, key_type);
+        words.extend(own.map_err(|detail| invalid(format!("field {name:?}: {detail}")))?);
+    }
+    Ok(words.into_iter().map(Bytes::from).collect())
+}
+
+fn words_of_field(name: &str, field: Value, key_type: KeyType) -> Result<Vec<String>, String> {
+    let mut options = match field {
+        Value::String(kind) => Options { kind, ..Options::default() },
+        Value::Object(_) => serde_json::from_value(field).map_err(|error| error.to_string())?,
+        _ => return Err(r#"expected a type such as "tag", or an object with one"#.to_owned()),
+    };
+    let kind = std::mem::take(&mut options.kind).to_ascii_lowercase();
+    let path = options.path.take().unwrap_or_else(|| default_path(name, key_type));
+    let mut words = vec![path, "AS".to_owned(), name.to_owned(), kind.to_ascii_uppercase()];
+    let mut flags = vec![("INDEXMISSING", options.index_missing.take())];
+    match kind.as_str() {
+        "numeric" | "geo" => {}
+        "tag" => {
+            words.extend(
+                options.separator.take().into_iter().flat_map(|one| ["SEPARATOR".into(), one]),
+            );
+            flags.push(("CASESENSITIVE", options.case_sensitive.take()));
+            flags.push(("INDEXEMPTY", options.index_empty.take()));
+        }
+        "text" => {
+            let weight = options.weight.take().filter(|weight| *weight != 1.0);
+            words.extend(weight.into_iter().flat_map(|one| ["WEIGHT".into(), one.to_string()]));
+            flags.push(("NOSTEM", options.stem.take().map(|stem| !stem)));
+            flags.push(("INDEXEMPTY", options.index_empty.take()));
+        }
+        "vector" => {
+            let dimensions = options.dimensions.take().ok_or("a vector needs its dimensions")?;
+            let precision = options.precision.take().unwrap_or_else(|| "float32".to_owned());
+            let metric = options.metric.take().unwrap_or_else(|| "cosine".to_owned());
+            words.extend(
+                ["FLAT", "6", "TYPE", &precision, "DISTANCE_METRIC", &metric]
+                    .map(str::to_uppercase),
+            );
+            words.extend(["DIM".to_owned(), dimensions.to_string()]);
+        }
+        _ => {
+            return Err(format!(
+                "unknown type {kind:?}: expected tag, numeric, text, geo or vector"
+            ));
+        }
+    }
+    let rest = json!(options);
+    if let Some(option) = rest.as_object().and_then(|rest| rest.keys().find(|key| *key != "type")) {
+        return Err(format!("a {kind} field has no option {option:?}"));
+    }
+    flags.retain(|(_, is_set)| *is_set == Some(true));
+    words.extend(flags.into_iter().map(|(flag, _)| flag.to_owned()));
+    Ok(words)
+}
+
+/// The field of a hash, or the member of a document, that has the same name.
+fn default_path(name: &str, key_type: KeyType) -> String {
+    let is_plain = name.starts_with(|first: char| first.is_ascii_alphabetic())
+        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
+    match key_type {
+        KeyType::Hash => name.to_owned(),
+        KeyType::Json if is_plain => format!("$.{name}"),
+        KeyType::Json => format!("$[{}]", json!(name)),
+    }
+}
+
+/// [`parse`] accepts it. It omits the options that only `FT.CREATE` has.
+pub(super) fn describe(schema: &Schema) -> Value {
+    let text = |bytes: &Bytes| IndexStatus::name_of(bytes);
+    let fields = schema.fields.iter().map(|field| (text(&field.name), json!(options_of(field))));
+    let mut definition = json!({
+        "type": if schema.value_type == ValueType::Json { "json" } else { "hash" },
+        "prefixes": Vec::from_iter(schema.prefixes.iter().map(text)),
+        "fields": Value::Object(fields.collect()),
+    });
+    if let Some(words) = schema.own_stopwords() {
+        definition["stopwords"] = words.map(String::as_str).collect();
+    }
+    definition
+}
+
+fn options_of(field: &Field) -> Options {
+    let if_set = |is_set: bool| is_set.then_some(true);
+    let mut options = Options {
+        kind: field.kind.name().to_ascii_lowercase(),
+        path: Some(IndexStatus::name_of(field.identifier())),
+        index_missing: if_set(field.indexes_missing),
+        index_empty: if_set(field.indexes_empty),
+        ..Options::default()
+    };
+    match &field.kind {
+        Kind::Numeric | Kind::Geo => {}
+        Kind::Tag { separator, is_case_sensitive } => {
+            options.separator = separator.map(|byte| char::from(byte).to_string());
+            options.case_sensitive = if_set(*is_case_sensitive);
+        }
+        Kind::Text { weight, is_stemmed } => {
+            options.weight = Some(*weight).filter(|weight| *weight != 1.0);
+            options.stem = (!is_stemmed).then_some(false);
+        }
+        Kind::Vector(format) => {
+            options.dimensions = Some(format.dimensions);
+            options.metric = Some(format.metric.name().to_ascii_lowercase());
+            options.precision = Some(format.precision.name().to_ascii_lowercase());
+        }
+    }
+    options
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn schema_of(text: &str) -> Result<Schema, String> {
+        let words = parse(text.as_bytes()).map_err(|problem| problem.detail.to_string())?;
+        Schema::parse(&words).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn description_defines_the_same_index() {
+        let text = r#"{"prefix":"a:","stopwords":["x"],"fields":{"n":"numeric","a b":"geo",
+            "t":{"type":"tag","path":"$.t[*]","separator":";","case_sensitive":true},
+            "w":{"type":"text","weight":2,"stem":false,"index_empty":true,"index_missing":true},
+            "v":{"type":"vector","dimensions":3,"metric":"l2"}}}"#;
+        let described = describe(&schema_of(text).unwrap());
+        assert_eq!(described["fields"]["a b"], json!({"type": "geo", "path": "$[\"a b\"]"}));
+        assert_eq!(described["fields"]["v"]["precision"], "float32");
+        assert_eq!(parse(described.to_string().as_bytes()), parse(text.as_bytes()));
+    }
+
+    #[test]
+    fn errors_name_the_field_and_its_fault() {
+        for (fields, expected) in [
+            (r#"{"a":"number"}"#, r#"field "a": unknown type "number""#),
+            (r#"{"a":{"type":"tag","weight":2}}"#, r#"a tag field has no option "weight""#),
+            (r#"{"a":{"type":"tag","colour":2}}"#, "unknown field `colour`"),
+            (r#"{"a":"vector"}"#, "needs its dimensions"),
+            (r#"{"a":7}"#, "expected a type"),
+            ("{}", "expected fields"),
+        ] {
+            let error = schema_of(&format!(r#"{{"prefix":"p","fields":{fields}}}"#)).unwrap_err();
+            assert!(error.contains(expected), "{error}");
+        }
+        assert!(schema_of(r#"{"fields":{"a":"tag"}}"#).unwrap_err().contains("expected a prefix"));
+    }
+}

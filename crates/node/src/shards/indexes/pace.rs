@@ -1,0 +1,199 @@
+//! What waits for the indexer of a shard. Nothing does unless it makes progress.
+
+use crate::shards::replica::Replica;
+use flotilla_protocol::request::Request;
+use flotilla_types::index::{IndexStage, IndexUpdate, Indexes, LAG_COST_MAX};
+use flotilla_types::{Change, Edit, Instant, Mutation};
+use std::time::Duration;
+
+/// After a step that has failed, or found nothing that it may do.
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
+/// New slots open without their rows if those have come no closer for this long.
+const OPENING_PATIENCE: Duration = Duration::from_secs(5);
+
+/// Part of the state of a leader.
+#[derive(Debug, Default)]
+pub(crate) struct Indexer {
+    /// Whether a review has given the shard all its indexes.
+    pub(super) review: Review,
+    next_at: Instant,
+    lag_max: Option<u64>,
+    /// The least work that was left before the opening of new slots, and since when.
+    least_backlog: Option<(Backlog, Instant)>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Review {
+    /// The node knows of no index.
+    #[default]
+    Needless,
+    Due,
+    Done,
+}
+
+/// A lower one is closer to the end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Backlog {
+    awaits_review: bool,
+    backfills: usize,
+    /// Minus the keys that they have passed.
+    backfill_keys: i64,
+    lag_cost: u64,
+}
+
+impl Indexer {
+    /// The cost of the lag at which writers wait.
+    #[inline]
+    pub(crate) fn lag_max(&self) -> Option<u64> {
+        self.lag_max
+    }
+
+    pub(super) fn next_at(&self) -> Instant {
+        self.next_at
+    }
+
+    /// A backlog from earlier does not stop the writers: they get half of what the indexer removes.
+    pub(super) fn note_progress(&mut self, removed_cost: u64, lag_cost: u64, now: Instant) {
+        let above_lag = lag_cost + LAG_COST_MAX / 2;
+        let lowered = self.lag_max.map_or(above_lag, |max| max.saturating_sub(removed_cost / 2));
+        self.lag_max = Some(lowered.min(above_lag).max(LAG_COST_MAX));
+        self.next_at = now;
+    }
+
+    /// Some marks must stay for now.
+    pub(super) fn note_partial_progress(&mut self, now: Instant) {
+        self.lag_max = None;
+        self.next_at = now;
+    }
+
+    pub(super) fn note_stalled(&mut self, now: Instant) {
+        self.lag_max = None;
+        self.next_at = now + RETRY_PAUSE;
+    }
+}
+
+/// Whether the request stores a hash or document for an index that lags by more than `cost_max`.
+#[cold]
+pub(crate) fn adds_to_lag(request: &Request, indexes: &Indexes, cost_max: u64) -> bool {
+    let stores = |write: &Mutation| match &write.change {
+        Change::Edit(edit) => matches!(**edit, Edit::Store { .. } | Edit::Patch { .. }),
+        _ => false,
+    };
+    let mut lagging = indexes.live().filter(|(_, index)| index.lag().cost() > cost_max);
+    lagging
+        .any(|(_, index)| request.has_mutation(|one| stores(one) && index.scope.has_key(&one.key)))
+}
+
+pub(super) fn highest_lag(indexes: &Indexes) -> u64 {
+    indexes.live().map(|(_, index)| index.lag().cost()).max().unwrap_or(0)
+}
+
+/// The most for any one index.
+pub(super) fn lag_removed_by(updates: &[IndexUpdate], indexes: &Indexes) -> u64 {
+    let removed = |update: &IndexUpdate| {
+        let done = indexes.get(update.number)?.state.progress.done;
+        Some(update.progress.as_ref()?.done.since(done).cost())
+    };
+    updates.iter().filter_map(removed).max().unwrap_or(0)
+}
+
+impl Replica {
+    /// Whether the target of a migration should get more rows before it opens its new slots.
+    /// Without them, large searches would time out.
+    pub(in crate::shards) fn awaits_index_rows(&mut self, now: Instant) -> bool {
+        let indexes = self.indexes().clone();
+        let Some(leader) = &mut self.leader else { return false };
+        let indexer = &mut leader.indexer;
+        let mut backlog = Backlog {
+            awaits_review: indexer.review == Review::Due,
+            backfills: 0,
+            backfill_keys: 0,
+            lag_cost: highest_lag(&indexes),
+        };
+        for (_, index) in indexes.live() {
+            if let IndexStage::Backfill { keys, .. } = index.state.progress.stage {
+                backlog.backfills += 1;
+                backlog.backfill_keys -= keys as i64;
+            }
+        }
+        if !backlog.awaits_review && backlog.backfills == 0 && backlog.lag_cost <= LAG_COST_MAX {
+            indexer.least_backlog = None;
+            return false;
+        }
+        // An old record belongs to an earlier migration.
+        let least = indexer.least_backlog.filter(|(least, since)| {
+            *least <= backlog && now < *since + OPENING_PATIENCE.saturating_mul(4)
+        });
+        let (_, since) = *indexer.least_backlog.insert(least.unwrap_or((backlog, now)));
+        now < since + OPENING_PATIENCE
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::context;
+    use flotilla_types::index::{IndexId, IndexScope, IndexState, MarkCount, ShardIndex};
+    use flotilla_types::{Key, Lifetime, Space, Tag, ValueType};
+    use std::sync::Arc;
+
+    fn lagging_by(bytes: u64) -> Indexes {
+        let scope = IndexScope {
+            id: IndexId(1),
+            term_rules: 1,
+            database: Space::DEFAULT,
+            name: "docs".into(),
+            has_documents: true,
+            prefixes: vec!["doc:".into()],
+        };
+        let mut state = IndexState { marked: MarkCount { keys: 0, bytes }, ..Default::default() };
+        state.progress.stage = IndexStage::Complete;
+        let mut indexes = Indexes::default();
+        indexes.insert(1, ShardIndex { scope: Arc::new(scope), state });
+        indexes
+    }
+
+    #[test]
+    fn only_writers_of_a_lagging_index_wait_and_deletes_pass() {
+        let key = |name: &'static str| Key::new(name).unwrap();
+        let document = || Edit::store(Tag::of(ValueType::Json), &[], &"{}".into(), Lifetime::Clear);
+        let waits = |mutation, lag| adds_to_lag(&Request::Write(mutation), &lagging_by(lag), 100);
+        assert!(waits(Mutation::edit(key("doc:1"), document()), 101));
+        assert!(!waits(Mutation::edit(key("doc:1"), document()), 100));
+        assert!(!waits(Mutation::edit(key("other"), document()), 101));
+        assert!(!waits(Mutation::new(key("doc:1"), Change::Delete), 101));
+        assert!(!waits(Mutation::put(key("doc:1"), "a string"), 101));
+    }
+
+    #[test]
+    fn writers_continue_while_a_large_backlog_shrinks_to_the_usual_limit() {
+        const STEP: u64 = 1 << 20;
+        let mut indexer = Indexer::default();
+        let mut lag = 100 * LAG_COST_MAX;
+        for _ in 0..2_000 {
+            lag -= STEP;
+            indexer.note_progress(STEP, lag, Instant::ZERO);
+            let room = indexer.lag_max().unwrap() - lag;
+            assert!(room >= STEP / 2);
+            lag += room;
+        }
+        assert_eq!(lag, LAG_COST_MAX);
+        indexer.note_stalled(Instant::ZERO);
+        assert_eq!(indexer.lag_max(), None);
+    }
+
+    #[test]
+    fn new_slots_wait_for_their_rows_only_while_the_lag_shrinks() {
+        let mut replica = Replica::lone_leader(&context());
+        let mut awaits = |second, lag| {
+            replica.fake_applied(|result| result.indexes = lagging_by(lag));
+            replica.awaits_index_rows(Instant::ZERO + Duration::from_secs(second))
+        };
+        for second in 0..60 {
+            assert!(awaits(second, 100 * LAG_COST_MAX - second));
+        }
+        assert!(awaits(63, 200 * LAG_COST_MAX));
+        assert!(!awaits(64, 200 * LAG_COST_MAX));
+        assert!(!awaits(65, LAG_COST_MAX));
+    }
+}

@@ -1,0 +1,191 @@
+//! Reads all definitions, and adds or drops indexes until the shards led here agree with them.
+//!
+//! A node does that on request, and regularly while any of its replicas has an index. So a cluster
+//! without indexes sends nothing. A late review costs time, but never a result.
+
+use super::pace::Review;
+use super::{propose, send};
+use crate::shards::Shards;
+use crate::turn::{Context, Turn};
+use flotilla_protocol::request::{Reply, Request};
+use flotilla_protocol::transaction::{ShardRead, ShardReply};
+use flotilla_protocol::watch::{Filter, ListPage, ListRequest, Listed};
+use flotilla_search::{Definition, TERM_RULES};
+use flotilla_types::index::{IndexId, IndexStep, ShardIndex};
+use flotilla_types::{GroupId, Instant, KeyRange, Purpose, Slots, Space};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+const INTERVAL: Duration = Duration::from_secs(3);
+/// Between two reviews, however often they are requested.
+const PAUSE: Duration = Duration::from_millis(50);
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+const PAGE_TIME_MAX: Duration = Duration::from_secs(10);
+const PAGE_BYTES: u32 = 64 << 10;
+
+#[derive(Debug, Default)]
+pub(super) struct Reviews {
+    is_requested: bool,
+    /// The earliest time of the next one, and its time without a request.
+    not_before: Instant,
+    due_at: Instant,
+    running: Option<Pass>,
+}
+
+/// It adds the indexes of one page before it reads the next one.
+#[derive(Debug)]
+struct Pass {
+    /// The shards that were ready at its beginning.
+    groups: Vec<GroupId>,
+    defined: BTreeSet<IndexId>,
+    listed: Listed,
+    /// The numbers of its requests.
+    awaited: BTreeSet<u64>,
+    page_request: u64,
+    until: Instant,
+    has_failed: bool,
+}
+
+impl Reviews {
+    pub(super) fn request(&mut self) {
+        self.is_requested = true;
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        !self.is_requested && self.running.is_none()
+    }
+
+    pub(super) fn awaits(&self, number: u64) -> bool {
+        self.running.as_ref().is_some_and(|pass| pass.awaited.contains(&number))
+    }
+
+    fn fail(&mut self, now: Instant) {
+        self.running = None;
+        self.is_requested = true;
+        self.not_before = now + RETRY_PAUSE;
+    }
+}
+
+impl Pass {
+    fn read_page(&mut self, cx: &Context, turn: &mut Turn) {
+        let prefix = KeyRange::of_purpose(Purpose::Index).start;
+        let list = ShardRead::List(ListRequest {
+            slots: Slots::only(Definition::SLOT),
+            filter: Filter { prefix, ..Filter::all(Space::INTERNAL.into()) },
+            after: self.listed.cursor(),
+            bytes_max: PAGE_BYTES,
+            is_for_restore: false,
+        });
+        let group = cx.group_of(&Definition::key_of(Space::DEFAULT, &[]));
+        self.until = cx.now.instant + PAGE_TIME_MAX;
+        self.page_request = send(Request::ReadShard(group, Arc::new(list)), self.until, turn);
+        self.awaited.insert(self.page_request);
+    }
+}
+
+impl Shards {
+    pub(super) fn advance_review(&mut self, cx: &Context, turn: &mut Turn) {
+        let now = cx.now.instant;
+        let is_active = self.indexing.is_active;
+        let reviews = &mut self.indexing.reviews;
+        if reviews.running.as_ref().is_some_and(|pass| pass.until <= now) {
+            reviews.fail(now);
+        }
+        let mut groups = Vec::new();
+        let mut is_due = reviews.is_requested || is_active && reviews.due_at <= now;
+        for (&group, replica) in self.replicas.iter_mut() {
+            let may_index = replica.may_index(cx);
+            let Some(leader) = replica.leader.as_mut().filter(|_| may_index) else { continue };
+            // The new shard of a split learns its indexes in this way.
+            if is_active && leader.indexer.review != Review::Done {
+                leader.indexer.review = Review::Due;
+                is_due = true;
+            }
+            groups.push(group);
+        }
+        if !is_due || groups.is_empty() || reviews.running.is_some() || now < reviews.not_before {
+            return;
+        }
+        reviews.is_requested = false;
+        let pass = reviews.running.insert(Pass {
+            groups,
+            defined: BTreeSet::new(),
+            listed: Listed::None,
+            awaited: BTreeSet::new(),
+            page_request: 0,
+            until: now,
+            has_failed: false,
+        });
+        pass.read_page(cx, turn);
+    }
+
+    pub(super) fn handle_review_reply(
+        &mut self,
+        number: u64,
+        reply: Reply,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
+        let now = cx.now.instant;
+        let Some(mut pass) = self.indexing.reviews.running.take() else { return };
+        pass.awaited.remove(&number);
+        match reply {
+            Reply::Shard(ShardReply::Listed(page)) => self.add_indexes(page, &mut pass, turn),
+            Reply::Absent => {}
+            // One shard that refuses its step must not keep the others from theirs.
+            _ if number != pass.page_request => pass.has_failed = true,
+            _ => return self.indexing.reviews.fail(now),
+        }
+        if pass.awaited.is_empty() {
+            if pass.listed == Listed::All {
+                return self.end_review(&pass, now, turn);
+            }
+            pass.read_page(cx, turn);
+        }
+        self.indexing.reviews.running = Some(pass);
+    }
+
+    fn add_indexes(&self, page: ListPage, pass: &mut Pass, turn: &mut Turn) {
+        let mut scopes = Vec::new();
+        for row in page.keys {
+            if let Ok(definition) = Definition::decode(&row.key, row.value.clone()) {
+                pass.defined.insert(definition.id);
+                scopes.push((definition.scope(), row.value));
+            }
+        }
+        pass.listed = page.listed;
+        for group in &pass.groups {
+            let Some(replica) = self.replicas.get(group) else { continue };
+            let indexes = replica.indexes();
+            let lacking = scopes.iter().filter(|(scope, _)| indexes.find(scope.id).is_none());
+            let lacking: Vec<_> = lacking.cloned().collect();
+            if !lacking.is_empty() && indexes.has_room() {
+                pass.awaited.insert(propose(*group, IndexStep::Add(lacking), pass.until, turn));
+            }
+        }
+    }
+
+    fn end_review(&mut self, pass: &Pass, now: Instant, turn: &mut Turn) {
+        let is_obsolete = |(_, index): &(u32, &ShardIndex)| {
+            !pass.defined.contains(&index.scope.id) || index.scope.term_rules != TERM_RULES
+        };
+        for group in &pass.groups {
+            let Some(replica) = self.replicas.get_mut(group) else { continue };
+            let obsolete = replica.indexes().live().filter(is_obsolete);
+            let numbers: Vec<u32> = obsolete.map(|(number, _)| number).collect();
+            if !numbers.is_empty() {
+                propose(*group, IndexStep::Drop(numbers), now + PAGE_TIME_MAX, turn);
+            }
+            if let Some(leader) = &mut replica.leader {
+                leader.indexer.review = Review::Done;
+            }
+        }
+        let reviews = &mut self.indexing.reviews;
+        reviews.due_at = now + INTERVAL;
+        reviews.not_before = now + PAUSE;
+        if pass.has_failed {
+            reviews.fail(now);
+        }
+    }
+}
