@@ -100,7 +100,7 @@ fn backfill_continues_after_a_failover_and_a_restart_builds_nothing() {
         IndexStage::Backfill { keys, .. } => Some(keys),
         _ => None,
     };
-    run_until(&mut world, |world| passed(world) > Some(10));
+    run_until(&mut world, |world| passed(world) > Some(25));
     world.kill(leader(&world, GROUP).expect("a leader"), false);
     run_until(&mut world, |world| {
         assert!(passed(world).is_none_or(|keys| keys > 10), "it has begun again");

@@ -8,6 +8,8 @@ use std::time::Duration;
 
 /// After a step that has failed, or found nothing that it may do.
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
+/// New slots open once the lag is this low.
+const OPENING_LAG_COST: u64 = LAG_COST_MAX / 8;
 /// New slots open without their rows if those have come no closer for this long.
 const OPENING_PATIENCE: Duration = Duration::from_secs(5);
 
@@ -116,7 +118,7 @@ impl Replica {
                 backlog.backfill_keys -= keys as i64;
             }
         }
-        if !backlog.awaits_review && backlog.backfills == 0 && backlog.lag_cost <= LAG_COST_MAX {
+        if !backlog.awaits_review && backlog.backfills == 0 && backlog.lag_cost <= OPENING_LAG_COST {
             indexer.least_backlog = None;
             return false;
         }
@@ -185,6 +187,7 @@ mod tests {
     #[test]
     fn new_slots_wait_for_their_rows_only_while_the_lag_shrinks() {
         let mut replica = Replica::lone_leader(&context());
+        replica.update_role(&context());
         let mut awaits = |second, lag| {
             replica.fake_applied(|result| result.indexes = lagging_by(lag));
             replica.awaits_index_rows(Instant::ZERO + Duration::from_secs(second))
@@ -194,6 +197,6 @@ mod tests {
         }
         assert!(awaits(63, 200 * LAG_COST_MAX));
         assert!(!awaits(64, 200 * LAG_COST_MAX));
-        assert!(!awaits(65, LAG_COST_MAX));
+        assert!(!awaits(65, OPENING_LAG_COST));
     }
 }

@@ -40,7 +40,8 @@ struct Step {
 }
 
 pub(super) fn is_expected(error: &Value) -> bool {
-    matches!(error, Value::Error(text) if text.contains("no such index") || text == "Index already exists")
+    let Value::Error(text) = error else { return false };
+    text.contains("no such index") || text == "Index already exists"
 }
 
 pub(super) async fn step(client: &Client) {
