@@ -67,8 +67,8 @@ pub struct Options {
     /// Threads for connections of each node, in runs with faults, `pairs`, `cold` and `many-keys`.
     #[arg(long)]
     pub threads: Option<usize>,
-    /// Memory budget (`many-keys`, `large-set`, `pairs`, `backup-memory`), or limit of each cgroup
-    /// in other runs.
+    /// Memory budget (`many-keys`, `large-set`, `pairs`, `backup-memory`, `vector-search`), or
+    /// limit of each cgroup in other runs.
     #[arg(long, default_value_t = 256)]
     pub memory_mib: u64,
     /// Size of all keys and values. The default is four times `--memory-mib` (`cold`), or ten times
@@ -95,10 +95,14 @@ pub struct Options {
     /// root.
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..))]
     pub cpu_percent: Option<u8>,
-    /// The other stores (`compare-types`, `compare-etcd`).
+    /// The other stores (`compare-types`, `compare-etcd`). `tag-search`, `indexed-writes` and
+    /// `vector-search` take only `kvrocks`.
     #[arg(long, value_enum, value_delimiter = ',', action = clap::ArgAction::Set)]
     pub stores: Vec<OtherStore>,
-    /// Length of each run on the empty cluster (`compare-lasting`).
+    /// Leave out the comparison with Faiss (`vector-search`).
+    #[arg(long)]
+    pub no_faiss: bool,
+    /// Length of each run on the empty cluster (`compare-lasting`, `indexed-writes`).
     #[arg(long, value_parser = parse_duration, default_value = "2s")]
     pub short_duration: Duration,
     /// The large cluster has this many times `--nodes` (`compare-sizes`).

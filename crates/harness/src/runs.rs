@@ -15,7 +15,7 @@ use crate::scenario::failover::{
 use crate::scenario::health::{
     catch_up, distance, healthy_nodes, moved_workers, one_way, round_trips, sick_node,
 };
-use crate::scenario::limits::{backlogs, commands, linear, returning_node, searches};
+use crate::scenario::limits::{backlogs, commands, linear, returning_node, searches, tag_search};
 use crate::scenario::{
     apps, bulk, cold, compare_etcd, compare_redis, compare_types, costs, dashboard, idle,
     large_set, many_keys, mass_expiry, pairs, pressure, redis_pressure, scan, search, size, starts,
@@ -360,6 +360,25 @@ pub const RUNS: &[Run] = &[
         about: "the largest documents and queries, and a million documents, in 256 MiB (root)",
         options: "--nodes 1 --keys 1000000 --clients 8",
         kind: Custom(|context, report| Box::pin(searches::run(context, report))),
+    },
+    Run {
+        name: "tag-search",
+        about: "a search for ten of a million documents against JSON.MGET, in 256 MiB (root)",
+        options: "--keys 1000000 --rounds 300 --duration 5s --settle-time-max 5m",
+        kind: Custom(|context, report| Box::pin(tag_search::run(context, report))),
+    },
+    Run {
+        name: "indexed-writes",
+        about: "writes of new documents with and without an index, and the lag of the indexer",
+        options: "--rounds 3 --short-duration 3s --duration 10m --settle-time-max 1m",
+        kind: Custom(|context, report| Box::pin(search::writes::run(context, report))),
+    },
+    Run {
+        name: "vector-search",
+        about: "CPU time of an exact vector search against Faiss (apps/install --faiss)",
+        options: "--nodes 1 --shards 1 --memory-mib 8192 --keys 100000 --rounds 50 --duration 20s \
+                  --settle-time-max 5m",
+        kind: Custom(|context, report| Box::pin(search::vectors::run(context, report))),
     },
     Run {
         name: "sentinel",

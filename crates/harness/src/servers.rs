@@ -1,4 +1,4 @@
-//! Starts the other stores on loopback. Each one syncs a write before it responds.
+//! Starts the other stores on loopback. By default, each one syncs a write before it responds.
 
 use crate::node_client::NodeClient;
 use crate::options::RunContext;
@@ -97,6 +97,11 @@ impl Servers {
     /// One process of Redis or Valkey.
     pub async fn redis(program: &str, directory: &Path) -> anyhow::Result<Servers> {
         Servers::single(program, REDIS_SETTINGS, &[], directory).await
+    }
+
+    /// For runs that measure only reads, and would wait long for their load.
+    pub async fn kvrocks_without_syncs(directory: &Path) -> anyhow::Result<Servers> {
+        Servers::single(OtherStore::Kvrocks.program(), &[], &[], directory).await
     }
 
     pub fn process_ids(&self) -> BTreeSet<u32> {

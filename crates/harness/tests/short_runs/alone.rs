@@ -9,7 +9,7 @@
 use super::{MACHINE, execute};
 use flotilla_harness::report::Report;
 
-fn run(command: &str) -> Report {
+pub(crate) fn run(command: &str) -> Report {
     let _alone = MACHINE.write();
     execute(command)
 }

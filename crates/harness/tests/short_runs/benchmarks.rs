@@ -73,6 +73,17 @@ fn compare_types() {
 }
 
 #[test]
+#[ignore = "needs kvrocks, root and a memory cgroup"]
+fn indexes_beside_kvrocks() {
+    super::expect_no_faults_in_cgroups("tag-search --nodes 1 --keys 1000 --stores kvrocks");
+    expect_no_faults(
+        "indexed-writes --only short --nodes 1 --clients 4 --rounds 1 --short-duration 300ms \
+         --stores kvrocks",
+    );
+    expect_no_faults("vector-search --keys 30 --rounds 3 --no-faiss --stores kvrocks");
+}
+
+#[test]
 #[ignore = "long"]
 fn compare_builds() {
     let figures = figures(

@@ -51,13 +51,14 @@ fn expect_no_faults(command: &str) {
     assert!(report.faults.is_empty(), "{}", report.text());
 }
 
-fn expect_no_faults_in_cgroups(command: &str) {
+fn run_in_cgroups(command: &str) -> Report {
     let _cgroups = CGROUPS.lock();
-    if OwnCgroup::must_be_alone() {
-        alone::expect_no_faults(command);
-    } else {
-        expect_no_faults(command);
-    }
+    if OwnCgroup::must_be_alone() { alone::run(command) } else { run(command) }
+}
+
+fn expect_no_faults_in_cgroups(command: &str) {
+    let report = run_in_cgroups(command);
+    assert!(report.faults.is_empty(), "{}", report.text());
 }
 
 #[test]
@@ -259,6 +260,32 @@ fn busy_index() {
 #[ignore = "needs root and a memory cgroup"]
 fn large_searches() {
     expect_no_faults_in_cgroups("large-searches --keys 5000 --clients 3");
+}
+
+#[test]
+#[ignore = "needs root and a memory cgroup"]
+fn tag_search() {
+    let report = run_in_cgroups("tag-search --keys 2000 --shards 2 --rounds 20");
+    let text = report.text();
+    assert!(report.faults.is_empty(), "{text}");
+    for name in ["rows per search, 2000 documents", "after a restart: rows per search"] {
+        let rows = report.json()["figures"][name].as_f64().expect("a figure");
+        assert!((10.0..=100.0).contains(&rows), "a search reads other documents: {text}");
+    }
+}
+
+#[test]
+#[ignore = "long"]
+fn indexed_writes() {
+    expect_no_faults(
+        "indexed-writes --shards 2 --clients 4 --rounds 1 --short-duration 300ms --duration 2s",
+    );
+}
+
+#[test]
+#[ignore = "long"]
+fn vector_search() {
+    expect_no_faults("vector-search --keys 200 --shards 2 --rounds 3 --no-faiss");
 }
 
 /// Each kind of fault once.

@@ -7,6 +7,7 @@ pub mod linear;
 mod nodes;
 pub mod returning_node;
 pub mod searches;
+pub mod tag_search;
 pub(super) mod template;
 
 use crate::options::Options;

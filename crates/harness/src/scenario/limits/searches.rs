@@ -17,6 +17,8 @@ const BATCH: u64 = 500;
 /// Their parsed searches would take twice the memory of a node.
 const CROWD: usize = 90;
 const GROWTH_MAX: f64 = 12.0;
+/// It matches the first batch. Index rows do not help with a suffix, so it reads the whole prefix.
+const SCANNING_QUERY: &str = "@kind:{*k000000}";
 const ROUNDS: usize = 5;
 const SCRIPT_PAUSE: Duration = Duration::from_millis(10);
 /// The limits of docs/reference/limits.md and docs/reference/search.md.
@@ -128,7 +130,7 @@ async fn time_search(nodes: &LimitedNodes, medians_ms: &mut Vec<f64>) -> anyhow:
     let mut client = RedisClient::new(nodes.address(0));
     for _ in 0..ROUNDS {
         let began = Instant::now();
-        match client.call(&["FT.SEARCH", "docs", "@kind:{k000000}", "LIMIT", "0", "0"]).await {
+        match client.call(&["FT.SEARCH", "docs", SCANNING_QUERY, "LIMIT", "0", "0"]).await {
             Ok(reply) => ensure!(reply == Value::Array(vec![Value::Integer(BATCH as i64)])),
             Err(error) if names_limit(&error) => return Ok(error.to_string()),
             Err(error) => return Err(error),

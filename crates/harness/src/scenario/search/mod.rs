@@ -1,4 +1,9 @@
-//! Searches on real clusters. `limits::searches` has those that are large.
+//! Searches on real clusters. `limits` has those on nodes with little memory.
 
 pub mod apps;
 pub mod busy;
+pub(super) mod indexer;
+pub(super) mod kvrocks;
+pub(super) mod requests;
+pub mod vectors;
+pub mod writes;
