@@ -91,6 +91,8 @@ fn describe_expected(expected: &str) -> &str {
         "u16" => "a whole number from 0 to 65535",
         "u32" => "a whole number from 0 to 2^32 - 1",
         "u64" => "a whole number from 0 to 2^64 - 1",
+        "usize" => "a whole number from 0",
+        "f64" => "a number",
         "i64" => "a whole number",
         "a boolean" => "true or false",
         "a sequence" => "a list",

@@ -1,7 +1,7 @@
 //! The definition of an index as JSON.
 
 use bytes::Bytes;
-use flotilla_api::http::JsonBody;
+use flotilla_api::http::{JsonBody, parse_json};
 use flotilla_api::{ErrorCode, Problem};
 use flotilla_protocol::status::IndexStatus;
 use flotilla_search::{Field, Kind, Schema};
@@ -9,6 +9,19 @@ use flotilla_types::ValueType;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
+
+/// After a field, `FT.CREATE` can take these words for options of that field. So only the first
+/// field can have one of them as its path.
+const FLAGS: [&str; 8] = [
+    "SORTABLE",
+    "UNF",
+    "NOINDEX",
+    "INDEXMISSING",
+    "INDEXEMPTY",
+    "WITHSUFFIXTRIE",
+    "NOSTEM",
+    "CASESENSITIVE",
+];
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -80,17 +93,35 @@ pub(super) fn parse(text: &[u8]) -> Result<Vec<Bytes>, Problem> {
         }
     }
     words.push("SCHEMA".to_owned());
+    let mut first: Vec<String> = Vec::new();
+    let mut others = Vec::new();
     for (name, field) in fields {
-        let own = words_of_field(&name, field, key_type);
-        words.extend(own.map_err(|detail| invalid(format!("field {name:?}: {detail}")))?);
+        let in_field = |detail| invalid(format!("field {name:?}: {detail}"));
+        let own = words_of_field(&name, field, key_type).map_err(in_field)?;
+        let path = &own[0];
+        if !FLAGS.iter().any(|flag| path.eq_ignore_ascii_case(flag)) {
+            others.extend(own);
+        } else if let Some(other) = first.first() {
+            return Err(in_field(format!(
+                "{path:?} and {other:?} are options of FT.CREATE, and an index can have only one \
+                 field with such a path"
+            )));
+        } else {
+            first = own;
+        }
     }
+    words.extend(first);
+    words.extend(others);
     Ok(words.into_iter().map(Bytes::from).collect())
 }
 
 fn words_of_field(name: &str, field: Value, key_type: KeyType) -> Result<Vec<String>, String> {
     let mut options = match field {
         Value::String(kind) => Options { kind, ..Options::default() },
-        Value::Object(_) => serde_json::from_value(field).map_err(|error| error.to_string())?,
+        Value::Object(_) => parse_json(&field.to_string()).map_err(|error| match &*error.path {
+            "" => error.reason,
+            path => format!("{path}: {}", error.reason),
+        })?,
         _ => return Err(r#"expected a type such as "tag", or an object with one"#.to_owned()),
     };
     let kind = std::mem::take(&mut options.kind).to_ascii_lowercase();
@@ -100,9 +131,13 @@ fn words_of_field(name: &str, field: Value, key_type: KeyType) -> Result<Vec<Str
     match kind.as_str() {
         "numeric" | "geo" => {}
         "tag" => {
-            words.extend(
-                options.separator.take().into_iter().flat_map(|one| ["SEPARATOR".into(), one]),
-            );
+            if let Some(separator) = options.separator.take() {
+                // A word such as `tag` would define a field with the name `SEPARATOR`.
+                if separator.len() != 1 {
+                    return Err("expected one ASCII character as the separator".to_owned());
+                }
+                words.extend(["SEPARATOR".to_owned(), separator]);
+            }
             flags.push(("CASESENSITIVE", options.case_sensitive.take()));
             flags.push(("INDEXEMPTY", options.index_empty.take()));
         }
@@ -163,6 +198,15 @@ pub(super) fn describe(schema: &Schema) -> Value {
     definition
 }
 
+/// Whether both give the same results. Their words can differ in order and in default values.
+pub(super) fn is_same(one: &Schema, other: &Schema) -> bool {
+    let is_described_fully = |schema: &Schema| {
+        let has_own_scores = schema.score != 1.0 || schema.score_field().is_some();
+        !has_own_scores && schema.fields.iter().all(|field| field.is_indexed && !field.is_sortable)
+    };
+    is_described_fully(one) && is_described_fully(other) && describe(one) == describe(other)
+}
+
 fn options_of(field: &Field) -> Options {
     let if_set = |is_set: bool| is_set.then_some(true);
     let mut options = Options {
@@ -219,6 +263,8 @@ mod tests {
             (r#"{"a":{"type":"tag","weight":2}}"#, r#"a tag field has no option "weight""#),
             (r#"{"a":{"type":"tag","colour":2}}"#, "unknown field `colour`"),
             (r#"{"a":"vector"}"#, "needs its dimensions"),
+            (r#"{"a":{"type":"tag","separator":"tag"}}"#, "one ASCII character"),
+            (r#"{"a":{"type":"text","weight":"x"}}"#, "weight: expected a number"),
             (r#"{"a":7}"#, "expected a type"),
             ("{}", "expected fields"),
         ] {

@@ -80,7 +80,7 @@ pub(super) async fn put(
     let status = match searcher.create(&index).await {
         Ok(()) => StatusCode::CREATED,
         Err(Error::Exists) => match searcher.load(request.space, index.name.clone()).await {
-            Ok(existing) if existing.words == index.words => StatusCode::OK,
+            Ok(existing) if definition::is_same(&existing.schema, &index.schema) => StatusCode::OK,
             Ok(_) | Err(Error::Absent(_)) => return Err(problem(Error::Exists)),
             Err(error) => return Err(problem(error)),
         },

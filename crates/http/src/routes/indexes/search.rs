@@ -10,7 +10,7 @@ use bytes::Bytes;
 use flotilla_api::http::{JsonBody, Query, write_bytes_field, write_json_string};
 use flotilla_api::{ErrorCode, Problem};
 use flotilla_protocol::status::IndexStatus;
-use flotilla_search::{Content, Kind, Schema, Search};
+use flotilla_search::{Content, Field, Kind, Schema, Search};
 use flotilla_searcher::{Access, Results};
 use flotilla_types::ValueType;
 use serde::Deserialize;
@@ -62,7 +62,7 @@ async fn search(
     let search = Search::parse(&index.schema, &words).map_err(|error| problem(error.into()))?;
     memory.grow(search.memory_bytes).map_err(problem_of)?;
     let results = indexes.searcher()?.search(&index, &words, &search).await.map_err(problem)?;
-    json_response(request, parameters.encode(results, index.schema.value_type))
+    json_response(request, parameters.encode(results, &index.schema))
 }
 
 fn bad_parameter(detail: String) -> Problem {
@@ -99,6 +99,20 @@ impl Parameters {
         self.sort.is_none() && self.vector.is_none()
     }
 
+    /// The field to sort by, and the word for its direction.
+    fn order(&self) -> Option<(&str, &'static str)> {
+        let sort = self.sort.as_deref()?;
+        Some(sort.strip_prefix('-').map_or((sort, "ASC"), |field| (field, "DESC")))
+    }
+
+    /// Whether the search adds a value with this name to the fields of a hash.
+    fn adds(&self, name: &Bytes, schema: &Schema) -> bool {
+        let is_alias = |field: &Field| field.name == name && field.identifier() != name;
+        let is_sorted_by = self.order().is_some_and(|(field, _)| name == field);
+        (self.vector.is_some() && name == DISTANCE)
+            || (is_sorted_by && schema.fields.iter().any(is_alias))
+    }
+
     /// Those of `FT.SEARCH`.
     fn words(&self, schema: &Schema, timeout: Duration) -> Result<Vec<Bytes>, Problem> {
         let (offset, limit) = (self.offset.unwrap_or(0), self.limit.unwrap_or(LIMIT_DEFAULT));
@@ -119,10 +133,16 @@ impl Parameters {
         let timeout_ms = timeout.as_millis().max(1).to_string();
         let mut options = vec!["LIMIT".into(), offset.to_string(), limit.to_string()];
         options.extend(["TIMEOUT".to_owned(), timeout_ms]);
-        if let Some(sort) = &self.sort {
-            let (field, order) =
-                sort.strip_prefix('-').map_or((&**sort, "ASC"), |rest| (rest, "DESC"));
-            options.extend(["SORTBY", field, order].map(str::to_owned));
+        if let Some((field, order)) = self.order() {
+            if self.vector.is_some() && offset > 0 {
+                // Each page would sort another set of neighbors.
+                return Err(bad_parameter("offset does not work with both vector and sort".into()));
+            }
+            if field == "$" && schema.value_type == ValueType::Json {
+                // Its value would replace the document, which has this name in the content.
+                return Err(bad_parameter(r#"cannot sort by a field named "$""#.to_owned()));
+            }
+            options.extend(["SORTBY".to_owned(), format!("@{field}"), order.to_owned()]);
         }
         if self.is_by_score() {
             options.push("WITHSCORES".to_owned());
@@ -161,7 +181,7 @@ impl Parameters {
         Err(Problem::new(ErrorCode::BadQuery, detail))
     }
 
-    fn encode(&self, Results { total, hits, mut contents }: Results, of: ValueType) -> Vec<u8> {
+    fn encode(&self, Results { total, hits, mut contents }: Results, schema: &Schema) -> Vec<u8> {
         let mut out = format!("{{\"total\":{total},\"results\":[").into_bytes();
         for (position, hit) in hits.into_iter().enumerate() {
             out.extend_from_slice(if position == 0 { b"{" } else { b",{" });
@@ -175,12 +195,15 @@ impl Parameters {
             }
             out.extend_from_slice(members.as_bytes());
             match contents.remove(&hit.key) {
-                Some(Content(mut pairs)) if of == ValueType::Json => {
+                Some(Content(mut pairs)) if schema.value_type == ValueType::Json => {
                     let (_, text) = pairs.pop().expect("a document follows its other values");
                     out.extend_from_slice(b",\"document\":");
                     out.extend_from_slice(&text);
                 }
-                Some(content) => write_hash(&mut out, content),
+                Some(Content(mut pairs)) => {
+                    pairs.retain(|(name, _)| !self.adds(name, schema));
+                    write_hash(&mut out, pairs);
+                }
                 None => {}
             }
             out.push(b'}');
@@ -191,13 +214,12 @@ impl Parameters {
 }
 
 /// Values that are not text, such as vectors, go into an object of their own.
-fn write_hash(out: &mut Vec<u8>, Content(pairs): Content) {
+fn write_hash(out: &mut Vec<u8>, pairs: Vec<(Bytes, Bytes)>) {
     let is_text = |(_, value): &(Bytes, Bytes)| {
         let is_control = |byte: &u8| *byte < b' ' && !byte.is_ascii_whitespace();
         str::from_utf8(value).is_ok() && !value.iter().any(is_control)
     };
-    let pairs = pairs.into_iter().filter(|(name, _)| name != DISTANCE);
-    let (texts, others): (Vec<_>, Vec<_>) = pairs.partition(is_text);
+    let (texts, others): (Vec<_>, Vec<_>) = pairs.into_iter().partition(is_text);
     write_object(out, "hash", &texts, |value| String::from_utf8_lossy(value).into_owned());
     if !others.is_empty() {
         write_object(out, "hash_b64", &others, |value| BASE64_STANDARD.encode(value));
