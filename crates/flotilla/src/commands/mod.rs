@@ -11,8 +11,10 @@ mod doctor;
 mod environment;
 mod help;
 mod incr;
+mod index;
 mod lock;
 mod put;
+mod search;
 mod serve;
 mod txn;
 mod user;
@@ -61,6 +63,14 @@ Example:
     /// Print keys and values in key order.
     #[command(after_help = "Example: flotilla scan --prefix user/ --limit 10")]
     Scan(scan::ScanArgs),
+    /// Find documents or hashes with an index. Prints a table on a terminal, and JSON in a pipe.
+    #[command(after_help = "Examples:
+  flotilla search bikes 'fold @kind:{city}' --sort -price
+  flotilla search bikes '@price<1000' --columns kind,price
+  flotilla search notes --vector 1,0.5 --limit 2 | jq -r '.results[].key'")]
+    Search(search::SearchArgs),
+    /// Create, list and drop the indexes for searches.
+    Index(index::IndexArgs),
     /// Print the changes of a key, a prefix or all keys.
     #[command(after_help = "Example: flotilla watch --prefix config/ --initial")]
     Watch(watch::WatchArgs),
@@ -141,6 +151,8 @@ impl Command {
             Command::Incr(args) => block_on(args.run()),
             Command::Txn(args) => block_on(args.run()),
             Command::Scan(args) => args.run(),
+            Command::Search(args) => block_on(args.run()),
+            Command::Index(args) => block_on(args.run()),
             Command::Watch(args) => args.run(),
             Command::Lock(args) => block_on(args.run()),
             Command::Backup(args) => args.run(),

@@ -16,6 +16,7 @@ mod field_deadlines;
 mod functions;
 mod health;
 mod hot_keys;
+mod indexes;
 mod input;
 mod key_files;
 mod lock;

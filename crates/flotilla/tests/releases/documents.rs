@@ -95,12 +95,15 @@ fn documents_are_refused_until_the_upgrade_ends() {
         }
         for (line, body) in [
             ("PUT /v1/kv/k?type=json", "1".to_owned()),
+            ("PUT /v1/indexes/h", r#"{"prefix":"k","fields":{"t":"tag"}}"#.to_owned()),
+            ("GET /v1/indexes/h/search", String::new()),
             ("POST /v1/batch", format!(r#"{{"ops":{put}}}"#)),
             ("POST /v1/txn", format!(r#"{{"else":{put}}}"#)),
         ] {
             let status = cluster.request(line, "", body.as_bytes()).status;
             assert_eq!(status == 409, !is_upgraded, "{line}: {status}");
         }
+        assert_eq!(cluster.json("/v1/indexes")["indexes"][0]["name"] == "h", is_upgraded);
         for line in ["JSON.SET k $ 2", "FT.CREATE i SCHEMA t TAG"] {
             let reply = format!("{:?}", redis.try_run(line));
             let expected = if is_upgraded { "OK" } else { "needs format level 6" };

@@ -4,6 +4,7 @@ mod avoid_slow_nodes;
 mod drain;
 mod finish_upgrade;
 mod hot_keys;
+pub(super) mod indexes;
 mod join_token;
 mod leader;
 mod locate;

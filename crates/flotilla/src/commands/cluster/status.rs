@@ -1,7 +1,8 @@
-//! `flotilla cluster status`: shows the health, the nodes, and the moves and migrations in
-//! progress.
+//! `flotilla cluster status`: shows the health, the nodes, the indexes, and the moves and
+//! migrations in progress.
 
 use super::ShowArgs;
+use super::indexes::index_table;
 use super::migrations::migration_table;
 use super::nodes::node_table;
 use super::table::{cell, short_table};
@@ -146,6 +147,7 @@ fn text(status: &ClusterStatus, databases: &[DatabaseStatus]) -> String {
     let mut parts = vec![
         lines.iter().map(|line| escape_controls(line) + "\n").collect(),
         node_table(status),
+        index_table(&status.indexes),
         move_table(status),
         migration_table(&status.migrations),
     ];

@@ -3,6 +3,9 @@
 use flotilla_api::printable::escape_controls;
 
 const SHORT_ROWS_MAX: usize = 10;
+const SHORT_CELL_CHARS_MAX: usize = 40;
+/// A longer cell shifts the rest of its row, instead of widening all rows.
+const WIDTH_MAX: usize = 1_000;
 
 /// The first row of every table.
 pub(crate) fn header<const N: usize>(names: [&str; N]) -> Vec<String> {
@@ -12,6 +15,14 @@ pub(crate) fn header<const N: usize>(names: [&str; N]) -> Vec<String> {
 /// A cell, or `-` without a value.
 pub(super) fn cell(value: Option<impl ToString>) -> String {
     value.map_or_else(|| "-".to_owned(), |value| value.to_string())
+}
+
+/// A cell with the start of a long text.
+pub(crate) fn short_cell(text: &str) -> String {
+    match text.char_indices().nth(SHORT_CELL_CHARS_MAX) {
+        Some((end, _)) => format!("{}…", &text[..end]),
+        None => text.to_owned(),
+    }
 }
 
 /// The first rows and the number of the others. Without rows, the text is empty.
@@ -33,7 +44,8 @@ pub(crate) fn table(rows: &[Vec<String>]) -> String {
     let rows: Vec<Vec<String>> = rows.iter().map(escape).collect();
     let columns = rows.iter().map(Vec::len).max().unwrap_or(0);
     let width = |column: usize| {
-        rows.iter().filter_map(|row| row.get(column)).map(String::len).max().unwrap_or(0)
+        let cells = rows.iter().filter_map(|row| row.get(column));
+        cells.map(|cell| cell.chars().count()).max().unwrap_or(0).min(WIDTH_MAX)
     };
     let widths: Vec<usize> = (0..columns).map(width).collect();
     let line = |row: &Vec<String>| {

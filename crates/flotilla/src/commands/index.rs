@@ -1,0 +1,217 @@
+//! `flotilla index`: creates, lists and drops the indexes for searches.
+
+use super::cluster::indexes::{INCOMPLETE, figures};
+use super::cluster::table::{header, short_cell, table};
+use anyhow::Context;
+use clap::builder::NonEmptyStringValueParser;
+use clap::{Args, Subcommand};
+use flotilla_api::http::encode_segment;
+use flotilla_client::{Method, Request};
+use flotilla_console::output::{print_json, print_line, print_text, warn};
+use flotilla_console::{CommandError, Database, Target};
+use flotilla_protocol::status::IndexStatus;
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value, json};
+use std::fs::File;
+use std::io::{Read, stdin};
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+/// Above the limit of the server, which reports that limit.
+const FILE_BYTES_MAX: u64 = 128 << 10;
+
+#[derive(Args, Debug)]
+pub(crate) struct IndexArgs {
+    #[command(subcommand)]
+    command: IndexCommand,
+}
+
+#[derive(Debug, Subcommand)]
+enum IndexCommand {
+    /// Create an index. It succeeds if the index exists with the same definition.
+    #[command(after_help = "The types are tag, numeric, text, geo and vector.
+The options are path, separator, case_sensitive, weight, stem, dimensions,
+metric, precision, index_missing and index_empty.
+
+Examples:
+  flotilla index create bikes --prefix bike: about=text kind=tag price=numeric
+  flotilla index create notes --prefix note: 'city=tag,path=$.address.city' \\
+    look=vector,dimensions=384,metric=l2
+  flotilla index create users --file users.json")]
+    Create(CreateArgs),
+    /// List the indexes of a database, with their sizes and progress.
+    List(ListArgs),
+    /// Drop an index. Its keys stay.
+    Drop(IndexTarget),
+}
+
+/// The index of a command.
+#[derive(Args, Debug)]
+pub(super) struct IndexTarget {
+    /// The name of the index.
+    #[arg(value_parser = NonEmptyStringValueParser::new())]
+    index: String,
+    #[command(flatten)]
+    database: Database,
+    #[command(flatten)]
+    pub(super) target: Target,
+}
+
+#[derive(Args, Debug)]
+struct CreateArgs {
+    #[command(flatten)]
+    index: IndexTarget,
+    /// The fields, each as NAME=TYPE or NAME=TYPE,OPTION=VALUE,...
+    #[arg(value_name = "FIELD", value_parser = parse_field, required_unless_present = "file")]
+    fields: Vec<Field>,
+    /// Cover the keys with this prefix. It can be repeated; '' covers all keys.
+    #[arg(long, required_unless_present = "file")]
+    prefix: Vec<String>,
+    /// Cover hashes instead of JSON documents.
+    #[arg(long)]
+    hashes: bool,
+    /// Read the definition as JSON from a file, or with - from standard input.
+    #[arg(long, conflicts_with_all = ["fields", "prefix", "hashes"])]
+    file: Option<PathBuf>,
+}
+
+#[derive(Args, Debug)]
+struct ListArgs {
+    /// Print the definitions and figures as JSON.
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    database: Database,
+    #[command(flatten)]
+    target: Target,
+}
+
+#[derive(Clone, Debug)]
+struct Field {
+    name: String,
+    options: Map<String, Value>,
+}
+
+#[derive(Deserialize, Serialize)]
+struct List {
+    indexes: Vec<Listed>,
+}
+
+#[derive(Deserialize, Serialize)]
+struct Listed {
+    name: String,
+    definition: Value,
+    /// From the status of the cluster, which has a new index only after a moment.
+    status: Option<IndexStatus>,
+}
+
+impl IndexArgs {
+    pub(super) async fn run(self) -> Result<ExitCode, CommandError> {
+        match self.command {
+            IndexCommand::Create(args) => args.run().await?,
+            IndexCommand::List(args) => args.run().await?,
+            IndexCommand::Drop(index) => {
+                index.target.send(&index.request(Method::DELETE, "")).await?;
+                print_line(&format!("dropped the index {}", index.index))?;
+            }
+        }
+        Ok(ExitCode::SUCCESS)
+    }
+}
+
+impl IndexTarget {
+    /// `rest` follows the path of the index.
+    pub(super) fn request(&self, method: Method, rest: &str) -> Request {
+        let path = format!("/v1/indexes/{}{rest}", encode_segment(self.index.as_bytes()));
+        Request::new(method, path).in_database(self.database.space())
+    }
+}
+
+impl CreateArgs {
+    async fn run(self) -> Result<(), CommandError> {
+        let definition = match &self.file {
+            Some(file) => read(file).with_context(|| format!("cannot read {}", file.display()))?,
+            None => self.definition()?.to_string().into_bytes(),
+        };
+        let request = self.index.request(Method::PUT, "").body(definition);
+        let name = &self.index.index;
+        match self.index.target.send_with_retries(&request).await?.status {
+            201 => print_line(&format!("created the index {name}")),
+            _ => print_line(&format!("the index {name} exists with this definition")),
+        }
+    }
+
+    fn definition(&self) -> Result<Value, CommandError> {
+        let mut fields = Map::new();
+        for Field { name, options } in &self.fields {
+            if fields.insert(name.clone(), options.clone().into()).is_some() {
+                return Err(CommandError::Usage(format!("repeated field {name:?}: give it once")));
+            }
+        }
+        let key_type = if self.hashes { "hash" } else { "json" };
+        Ok(json!({"type": key_type, "prefixes": self.prefix, "fields": fields}))
+    }
+}
+
+fn read(file: &Path) -> std::io::Result<Vec<u8>> {
+    let input: Box<dyn Read> =
+        if file == Path::new("-") { Box::new(stdin()) } else { Box::new(File::open(file)?) };
+    let mut bytes = Vec::new();
+    input.take(FILE_BYTES_MAX).read_to_end(&mut bytes)?;
+    Ok(bytes)
+}
+
+/// The server checks the type and the options.
+fn parse_field(text: &str) -> Result<Field, String> {
+    let (name, rest) = text.split_once('=').ok_or("expected NAME=TYPE, such as price=numeric")?;
+    let mut parts = rest.split(',');
+    let mut options = Map::from_iter([("type".to_owned(), parts.next().into())]);
+    for part in parts {
+        let (option, value) = part
+            .split_once('=')
+            .ok_or("expected OPTION=VALUE after a comma; a value with a comma needs --file")?;
+        let value = match option {
+            "path" | "separator" => value.into(),
+            _ => value.parse().unwrap_or_else(|_| Value::from(value)),
+        };
+        options.insert(option.to_owned(), value);
+    }
+    Ok(Field { name: name.to_owned(), options })
+}
+
+impl ListArgs {
+    async fn run(self) -> Result<(), CommandError> {
+        let database = self.database.space();
+        let request = Request::new(Method::GET, "/v1/indexes").in_database(database);
+        let response = self.target.send_with_retries(&request).await?;
+        let mut list: List = serde_json::from_slice(&response.body).context("invalid response")?;
+        let mut reported = self.target.cluster_status().await?.indexes;
+        reported.retain(|status| status.db == database.number());
+        for index in &mut list.indexes {
+            index.status = reported.iter().find(|status| status.name == index.name).cloned();
+        }
+        if self.json {
+            return print_json(&serde_json::to_vec(&list)?);
+        }
+        if list.indexes.iter().flat_map(|index| &index.status).any(|status| !status.counted) {
+            warn(INCOMPLETE);
+        }
+        let names =
+            ["INDEX", "TYPE", "PREFIXES", "DOCUMENTS", "REJECTED", "SIZE", "LAG", "BACKFILL"];
+        let mut rows = vec![header(names)];
+        rows.extend(list.indexes.iter().map(Listed::row));
+        print_text(&table(&rows))
+    }
+}
+
+impl Listed {
+    fn row(&self) -> Vec<String> {
+        let prefixes = self.definition["prefixes"].as_array().into_iter().flatten();
+        let prefixes = prefixes.filter_map(Value::as_str);
+        let prefixes = Vec::from_iter(prefixes.map(|one| if one.is_empty() { "''" } else { one }));
+        let key_type = self.definition["type"].as_str().unwrap_or_default();
+        let mut row = vec![self.name.clone(), key_type.to_owned(), short_cell(&prefixes.join(" "))];
+        row.extend(self.status.as_ref().map_or_else(|| ["-"; 5].map(str::to_owned), figures));
+        row
+    }
+}
