@@ -122,6 +122,7 @@ mod tests {
                 .replace("{name}", "x")
                 .replace("{shard}", "x")
                 .replace("{library}", "x")
+                .replace("{index}", "x")
                 .replace("{number}", "x")
                 .replace("{user}", "x");
             let methods: BTreeSet<&str> =
@@ -171,6 +172,7 @@ mod tests {
                 .replace("{name}", "x")
                 .replace("{shard}", "x")
                 .replace("{library}", "x")
+                .replace("{index}", "x")
                 .replace("{number}", "x")
                 .replace("{user}", "x");
             for method in METHODS {
@@ -190,6 +192,7 @@ mod tests {
                     .map(|name| name.trim_start_matches("watched_").trim_start_matches("item_"))
                     .map(|name| name.trim_start_matches("archive_").trim_start_matches("database_"))
                     .map(|name| name.trim_start_matches("replicas_").trim_start_matches("shards_"))
+                    .map(|name| name.trim_start_matches("search_"))
                     .collect();
                 let taken: BTreeSet<&str> = route(method, &path)
                     .parameters()

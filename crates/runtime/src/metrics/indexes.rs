@@ -24,12 +24,14 @@ pub(super) fn write(exposition: &mut Exposition, indexes: &IndexReport, node: &N
     );
     write_each(
         "flotilla_index_rejected_documents",
-        "Those that no search finds, because a value does not fit its field.",
+        "Hashes or documents that no search finds, because a value does not fit its field.",
         |usage| usage.rejected,
     );
-    write_each("flotilla_index_bytes", "Rows of an index, in the shards led here.", |usage| {
-        usage.bytes
-    });
+    write_each(
+        "flotilla_index_bytes",
+        "Bytes of the rows of an index, in the shards led here.",
+        |usage| usage.bytes,
+    );
     write_each(
         "flotilla_index_lag_writes",
         "Writes whose index rows are not updated yet, in the shards led here.",

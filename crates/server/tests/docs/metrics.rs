@@ -184,6 +184,7 @@ async fn metrics_of_cluster(directory: &Path) -> BTreeMap<String, Family> {
         config(&dir("n2"), |s| (s.name, s.join) = (Some("n2".to_owned()), Some(first.url())));
     let second = start(join).await.expect("n2 joins");
     second.put("k", "v").await;
+    first.ask_leader("PUT", "/v1/indexes/i", r#"{"prefix":"d","fields":{"n":"tag"}}"#).await;
     for role in ["backup", "standby"] {
         let times = "restore_point_ms=1&late_after_ms=9000000000000";
         first.ask_until(200, "POST", &format!("/v1/backup?role={role}&name=a&{times}"), "").await;
@@ -196,6 +197,7 @@ async fn metrics_of_cluster(directory: &Path) -> BTreeMap<String, Family> {
         text.contains("flotilla_link_up{peer=\"n2\"} 1")
             && text.contains("flotilla_certificate_")
             && text.contains("flotilla_database_")
+            && text.contains("flotilla_index_")
     };
     // The threads publish their counters once per second.
     let mut text = first.ask_until(200, "GET", "/metrics", "").await;

@@ -169,6 +169,14 @@ impl Document {
                     }
                     true
                 }
+                "additionalProperties" if rule.is_object() => {
+                    for (name, field) in value.as_object().into_iter().flatten() {
+                        if schema["properties"].get(name).is_none() {
+                            self.check(rule, field, &format!("{place}.{name}"), errors);
+                        }
+                    }
+                    true
+                }
                 "additionalProperties" => {
                     assert_eq!(*rule, false);
                     value.as_object().is_none_or(|fields| {
@@ -202,6 +210,7 @@ fn is_of_type(value: &Value, rule: &Value) -> bool {
         "array" => value.is_array(),
         "string" => value.is_string(),
         "integer" => value.is_i64() || value.is_u64(),
+        "number" => value.is_number(),
         "boolean" => value.is_boolean(),
         "null" => value.is_null(),
         other => panic!("unknown type {other}"),
