@@ -11,7 +11,7 @@ use flotilla_listener::access::Users;
 use flotilla_protocol::access::{Authority, TokenHash};
 use flotilla_protocol::databases::DatabaseStatus;
 use flotilla_protocol::request::{Failure, JoinRequest};
-use flotilla_protocol::status::{Figures, Location};
+use flotilla_protocol::status::{Figures, IndexReport, Location};
 use flotilla_types::{DatabaseSet, Key, NodeId};
 use futures_util::future::LocalBoxFuture;
 use std::collections::BTreeMap;
@@ -66,6 +66,9 @@ pub trait Backend: Users + 'static {
 
     /// Those of the databases that have keys or a limit.
     fn databases(&self, visible: DatabaseSet) -> Vec<DatabaseStatus>;
+
+    /// The indexes of these databases, in the shards that this node leads.
+    fn indexes(&self, visible: DatabaseSet) -> IndexReport;
 
     /// Why a put of the key would fail now, if this is known without its value. Clients with
     /// `Expect: 100-continue` then do not send the value.

@@ -14,7 +14,7 @@ use flotilla_network::tls;
 use flotilla_protocol::access::{Authority, Rights, TokenHash};
 use flotilla_protocol::databases::DatabaseStatus;
 use flotilla_protocol::request::{Failure, JoinRequest};
-use flotilla_protocol::status::{Figures, Location};
+use flotilla_protocol::status::{Figures, IndexReport, Location};
 use flotilla_runtime::handle::NodeHandle;
 use flotilla_types::{DatabaseSet, Key, NodeId, Timestamp};
 use futures_util::future::LocalBoxFuture;
@@ -133,6 +133,10 @@ impl Backend for NodeBackend {
 
     fn databases(&self, visible: DatabaseSet) -> Vec<DatabaseStatus> {
         self.node().databases(visible)
+    }
+
+    fn indexes(&self, visible: DatabaseSet) -> IndexReport {
+        self.node().indexes(visible)
     }
 
     fn refusal_of_put(&self, key: &Key) -> Option<Failure> {

@@ -10,7 +10,7 @@ use flotilla_protocol::access::{Rights, TokenHash};
 use flotilla_protocol::databases::DatabaseStatus;
 use flotilla_protocol::keyspace::SlotMap;
 use flotilla_protocol::request::Failure;
-use flotilla_protocol::status::{ClusterStatus, Location};
+use flotilla_protocol::status::{ClusterStatus, IndexReport, Location};
 use flotilla_types::{DatabaseSet, Key, NodeId, ShardId, Timestamp};
 use std::sync::Arc;
 
@@ -99,6 +99,13 @@ impl NodeHandle {
 
     pub fn locate(&self, key: &Key) -> Location {
         self.with_node(|node| node.view().locate(key))
+    }
+
+    /// The indexes of these databases, in the shards that this node leads.
+    pub fn indexes(&self, visible: DatabaseSet) -> IndexReport {
+        let mut all = self.with_node(|node| node.view().indexes());
+        all.retain(|(database, _), _| visible.contains(*database));
+        all
     }
 
     /// Those of the databases that have keys or a limit.

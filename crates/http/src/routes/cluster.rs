@@ -10,8 +10,9 @@ use flotilla_gateway::requests;
 use flotilla_protocol::call::{Question, Topic};
 use flotilla_protocol::report::KeyLoad;
 use flotilla_protocol::status::{HotKeyList, HotKeyStatus, ListedHotKey, without_hot_keys};
-use flotilla_types::Feature;
+use flotilla_types::{DatabaseSet, Feature, Space};
 use hyper::StatusCode;
+use serde_json::Value;
 use std::time::Duration;
 
 /// If the control group's leader does not answer a request for the status in this time, the node
@@ -24,6 +25,10 @@ pub(super) async fn status(request: &HttpRequest<'_>) -> Result<Response, Proble
     let internal = |error: serde_json::Error| Problem::new(ErrorCode::Internal, error.to_string());
     let respond = |json: Bytes| {
         let json = if is_admin { json } else { without_hot_keys(json).map_err(internal)? };
+        let json = match request.caller.as_ref().filter(|caller| caller.rights.is_confined()) {
+            Some(caller) => with_indexes_of(caller.rights.databases, &json).map_err(internal)?,
+            None => json,
+        };
         let json = match request.server.shared.api_01 {
             Some(_) => api_01::cluster_status(&json).map_err(internal)?,
             None => json,
@@ -36,6 +41,17 @@ pub(super) async fn status(request: &HttpRequest<'_>) -> Result<Response, Proble
     let timeout = request.time_left()?.min(STATUS_TIME_MAX);
     let status = request.server.request(requests::cluster_status(), timeout).await;
     respond(status.unwrap_or_else(|_| backend.cluster_view()))
+}
+
+fn with_indexes_of(visible: DatabaseSet, json: &[u8]) -> serde_json::Result<Bytes> {
+    let mut status: Value = serde_json::from_slice(json)?;
+    let is_visible = |index: &Value| {
+        Space::databases().any(|one| index["db"] == one.number() && visible.contains(one))
+    };
+    if let Some(Value::Array(indexes)) = status.get_mut("indexes") {
+        indexes.retain(is_visible);
+    }
+    serde_json::to_vec(&status).map(Bytes::from)
 }
 
 pub(super) async fn hot_keys(request: &HttpRequest<'_>) -> Result<Response, Problem> {

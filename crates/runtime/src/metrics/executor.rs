@@ -64,5 +64,10 @@ pub(super) fn write(exposition: &mut Exposition, stats: &Stats, node: &NodeStats
             "The time of these holds, summed over the shards.",
             node.search_hold_micros,
         ),
+        Sample::counter(
+            "flotilla_search_rows_read_total",
+            "Keys and index rows that searches have read on this node.",
+            node.search_rows_read,
+        ),
     ]);
 }

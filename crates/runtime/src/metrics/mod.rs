@@ -5,7 +5,6 @@
 
 mod archives;
 mod executor;
-mod indexes;
 mod memory;
 mod probes;
 
@@ -70,7 +69,6 @@ pub(crate) fn write_node_metrics(runtime: &Runtime, exposition: &mut Exposition)
     write_migrations(exposition, &node);
     write_requests(exposition, &node, &driver, runtime.handle.admission());
     executor::write(exposition, &runtime.executor, &node);
-    indexes::write(exposition, &runtime.handle.with_node(|node| node.view().indexes()), &node);
     write_raft(exposition, &node, runtime.memory.unapplied_bytes as u64);
     write_log(exposition, &node, &runtime.log);
     write_store(exposition, &node, &runtime.store);

@@ -106,6 +106,10 @@ impl Backend for FakeNode {
         Vec::new()
     }
 
+    fn indexes(&self, _: DatabaseSet) -> flotilla_protocol::status::IndexReport {
+        Default::default()
+    }
+
     fn set_figures(&self, _figures: Figures) {}
 
     fn is_join_token(&self, token: TokenHash) -> Result<bool, flotilla_api::Problem> {

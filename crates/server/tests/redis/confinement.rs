@@ -3,8 +3,10 @@
 use super::{Client, example, start_with};
 use crate::servers::{Server, on_one_thread};
 use flotilla_commands::{Command, Flags};
+use flotilla_local_cluster::polling::wait_for;
 use serde_json::Value;
 use std::net::SocketAddr;
+use std::time::Duration;
 
 /// No request of the user has this word, so no reply may.
 const SECRET: &str = "secret";
@@ -69,6 +71,10 @@ fn no_route_reaches_another_database() {
         let (server, address) = start_with(directory.path(), |_| ()).await;
         let header = format!("authorization: Bearer {}", prepare(&server).await);
         let before = server.ask("GET", "/v1/kv", "").await;
+        let index = r#"{"prefix":"s","fields":{"t":"tag"}}"#;
+        server.ask("PUT", &format!("/v1/indexes/{SECRET}"), index).await;
+        let shows_index = async || server.ask("GET", "/v1/cluster", "").await.1.contains(SECRET);
+        wait_for("the status has the index", Duration::from_secs(30), shows_index).await.unwrap();
         let document: Value =
             serde_json::from_str(&server.ask("GET", "/openapi.json", "").await.1).unwrap();
         for (template, item) in document["paths"].as_object().unwrap() {

@@ -3,6 +3,7 @@
 //! `definition` and `search` translate JSON into the words of those commands, and back.
 
 mod definition;
+pub(super) mod metrics;
 mod search;
 
 pub(crate) use search::PARAMETERS as SEARCH_PARAMETERS;

@@ -118,7 +118,8 @@ impl Replica {
                 backlog.backfill_keys -= keys as i64;
             }
         }
-        if !backlog.awaits_review && backlog.backfills == 0 && backlog.lag_cost <= OPENING_LAG_COST {
+        if !backlog.awaits_review && backlog.backfills == 0 && backlog.lag_cost <= OPENING_LAG_COST
+        {
             indexer.least_backlog = None;
             return false;
         }

@@ -1,15 +1,12 @@
-//! The indexes for searches, in the shards that this node leads.
+//! The metrics of the indexes in the shards that this node leads, for the caller's databases.
 
+use crate::request::HttpRequest;
 use flotilla_host::metrics::{Exposition, Sample};
-use flotilla_protocol::stats::NodeStats;
-use flotilla_protocol::status::{IndexReport, IndexStatus, IndexUsage};
+use flotilla_protocol::status::{IndexStatus, IndexUsage};
 
-pub(super) fn write(exposition: &mut Exposition, indexes: &IndexReport, node: &NodeStats) {
-    exposition.sample(&Sample::counter(
-        "flotilla_search_rows_read_total",
-        "Keys and index rows that searches have read on this node.",
-        node.search_rows_read,
-    ));
+pub(crate) fn write(exposition: &mut Exposition, request: &HttpRequest<'_>) {
+    let Some(caller) = &request.caller else { return };
+    let indexes = &request.server.backend.indexes(caller.rights.databases);
     let mut write_each = |name, help, value: fn(&IndexUsage) -> u64| {
         for ((database, index), usage) in indexes {
             let (database, index) = (database.number().to_string(), IndexStatus::name_of(index));
