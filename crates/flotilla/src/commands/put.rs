@@ -2,7 +2,7 @@
 
 use super::{CommandError, Database, Target, key_path, print, print_line};
 use anyhow::{Context, anyhow};
-use clap::Args;
+use clap::{Args, ValueEnum};
 use flotilla_api::http::parse_duration;
 use flotilla_client::{Method, Request};
 use std::ffi::OsString;
@@ -22,6 +22,9 @@ pub(crate) struct PutArgs {
     /// Read the value from a file.
     #[arg(long)]
     file: Option<PathBuf>,
+    /// Store the value as a string, or as a JSON document.
+    #[arg(long = "type", value_name = "TYPE", default_value = "string")]
+    value_type: PutType,
     /// Write only if the key has this version.
     #[arg(long, value_name = "VERSION", conflicts_with = "if_absent")]
     if_version: Option<u64>,
@@ -40,11 +43,24 @@ pub(crate) struct PutArgs {
     target: Target,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum PutType {
+    String,
+    Json,
+}
+
 impl PutArgs {
     pub(super) async fn run(self) -> Result<ExitCode, CommandError> {
         let mut path = key_path("/v1/kv", &self.key)?;
+        let mut parameters = Vec::new();
         if let Some(ttl) = self.ttl {
-            path += &format!("?ttl={}ms", ttl.as_millis());
+            parameters.push(format!("ttl={}ms", ttl.as_millis()));
+        }
+        if self.value_type == PutType::Json {
+            parameters.push("type=json".to_owned());
+        }
+        if !parameters.is_empty() {
+            path += &format!("?{}", parameters.join("&"));
         }
         let value = match (&self.file, self.value) {
             (Some(file), _) => {
