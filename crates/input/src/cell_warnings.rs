@@ -1,12 +1,38 @@
-//! Recognizes cells whose exact text is probably not what the author meant. They may be valid data,
-//! so they are imported unchanged.
+//! Recognizes cells whose exact text is probably not what the author meant. Most may be valid
+//! data, so they are imported unchanged, with a warning.
 
+use crate::InputOptions;
 use crate::record::Field;
 use crate::rows::{Cell, Syntax};
+use anyhow::bail;
 
 const ESCAPES: [&str; 5] = ["\\n", "\\t", "\\\\", "\\x", "\\N"];
 /// Spreadsheets write whole numbers with an exponent from 12 digits on.
 const ROUNDED_EXPONENT_MIN: u8 = 11;
+
+/// Returns a warning if the author may have meant something other than the exact text.
+pub(super) fn check_cell(
+    cell: &Cell,
+    field: Field,
+    syntax: Syntax,
+    options: &InputOptions,
+) -> anyhow::Result<Option<&'static str>> {
+    if cell.text.contains('\0') {
+        bail!(
+            "a cell has a NUL character, from padding or a mix of encodings: remove it, or \
+             put binary data in key_b64 or value_b64"
+        );
+    }
+    let is_text = matches!(field, Field::Key | Field::Value);
+    if is_text && options.spaces.is_none() && cell.is_padded() {
+        bail!(
+            "the {} starts or ends with a space: use --spaces trim, or --spaces keep if \
+             spaces are data",
+            if field == Field::Key { "key" } else { "value" }
+        );
+    }
+    Ok(if is_text { cell_warning(cell, field, syntax) } else { None })
+}
 
 pub(super) fn cell_warning(cell: &Cell, field: Field, syntax: Syntax) -> Option<&'static str> {
     let text = cell.text.as_str();

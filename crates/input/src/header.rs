@@ -1,8 +1,10 @@
 //! Finds the header of a table, and with it the separator and the meaning of each column.
 //!
 //! The separator is the one that splits a line into the names of a key and a value. Counting
-//! characters instead would fail for values that contain commas.
+//! characters instead would fail for values that contain commas. For documents, the name of
+//! the key is enough.
 
+use crate::document::{DOCUMENTS_ADVICE, find_name};
 use crate::options::Spaces;
 use crate::record::{Field, excerpt};
 use crate::rows::{Cell, Syntax};
@@ -22,13 +24,15 @@ pub(super) struct Header {
     pub(super) syntax: Syntax,
     /// Up to the last one that has a name.
     pub(super) columns: Vec<Column>,
+    /// The line in which it starts.
+    pub(super) line: u64,
     /// The number of its cells, with the empty ones at the end.
     pub(super) width: usize,
 }
 
 pub(super) struct Column {
     pub(super) name: String,
-    /// `None` if the name is unknown.
+    /// `None` if the name is unknown. In a table of documents, only the key has a field.
     pub(super) field: Option<Field>,
 }
 
@@ -55,9 +59,12 @@ impl Header {
         for (offset, _) in lines(text.rest()) {
             let rest = &text.rest()[offset..];
             let found = syntaxes.iter().find_map(|syntax| Header::parse(rest, *syntax, options));
-            let Some((header, length)) = found else { continue };
-            header.check_title(text, offset, warnings)?;
-            header.check_columns(text.line_after(offset), warnings)?;
+            let Some((mut header, length)) = found else { continue };
+            header.line = text.line_after(offset);
+            header.check_title(text, offset, options, warnings)?;
+            if !options.documents {
+                header.check_columns(warnings)?;
+            }
             text.consume(offset + length);
             return Ok(header);
         }
@@ -73,7 +80,8 @@ impl Header {
         if options.spaces.is_none() {
             let (untrimmed, _) = syntax.split_row(text).ok()??;
             let mut later_names = untrimmed.iter().skip(1).filter(|cell| !cell.is_blank());
-            syntax.trims = later_names.all(|cell| !cell.is_quoted && cell.text.starts_with(' '));
+            syntax.trims = cells.len() > 1
+                && later_names.all(|cell| !cell.is_quoted && cell.text.starts_with(' '));
         }
         let header = Header::named(cells.into_iter().map(|cell| cell.text), syntax, options)?;
         Some((Header { width, ..header }, text.len() - rest.len()))
@@ -84,9 +92,15 @@ impl Header {
         syntax: Syntax,
         options: &InputOptions,
     ) -> Option<Header> {
+        if options.documents {
+            let mut columns = Vec::from_iter(names.map(|name| Column { name, field: None }));
+            let key = find_name(columns.iter().map(|column| &*column.name), options.key_name())?;
+            columns[key].field = Some(Field::Key);
+            return Some(Header { syntax, line: 1, width: columns.len(), columns });
+        }
         let column = |name: String| Column { field: Field::named(&name, options), name };
         let columns: Vec<Column> = names.map(column).collect();
-        let header = Header { syntax, width: columns.len(), columns };
+        let header = Header { syntax, line: 1, width: columns.len(), columns };
         header.position(Field::is_key)?;
         header.position(Field::is_value)?;
         Some(header)
@@ -108,12 +122,15 @@ impl Header {
         // Unless the user chooses columns, a third cell may be the rest of a value.
         let chooses_columns = options.key_field.is_some() || options.value_field.is_some();
         let first_width = first_widths(text, syntax).first().copied().unwrap_or(2);
-        let width = if chooses_columns { first_width } else { 2 };
+        let width = if chooses_columns || options.documents { first_width } else { 2 };
         let mut options = options.clone();
         options.key_field.get_or_insert_with(|| "1".to_owned());
         options.value_field.get_or_insert_with(|| "2".to_owned());
         let names = (1..=width).map(|number| number.to_string());
         Header::named(names, syntax, &options).ok_or_else(|| {
+            if options.documents {
+                return anyhow!("--key-field needs a number from 1 to {width}");
+            }
             anyhow!("--key-field and --value-field need two different numbers from 1 to {width}")
         })
     }
@@ -128,9 +145,10 @@ impl Header {
         &self,
         text: &Text,
         offset: usize,
+        options: &InputOptions,
         warnings: &mut Warnings,
     ) -> anyhow::Result<()> {
-        let header_line = text.line_after(offset);
+        let header_line = self.line;
         for (start, _) in lines(&text.rest()[..offset]) {
             let row = self.syntax.split_row(&text.rest()[start..]).ok().flatten();
             let cells = row.map(|(cells, _)| cells).unwrap_or_default();
@@ -139,7 +157,13 @@ impl Header {
                 cell.is_some_and(|cell| !cell.is_blank())
             };
             let number = text.line_after(start);
-            if has(Field::is_key) && has(Field::is_value) {
+            let is_record = if options.documents {
+                let filled = cells.iter().filter(|cell| !cell.is_blank()).count();
+                filled >= self.columns.len().min(2)
+            } else {
+                has(Field::is_key) && has(Field::is_value)
+            };
+            if is_record {
                 bail!(
                     "line {number} looks like data, but the header is in line {header_line}: use \
                      --skip-lines {} to start there, or --no-header if all rows are data",
@@ -151,7 +175,8 @@ impl Header {
         Ok(())
     }
 
-    fn check_columns(&self, line: u64, warnings: &mut Warnings) -> anyhow::Result<()> {
+    fn check_columns(&self, warnings: &mut Warnings) -> anyhow::Result<()> {
+        let line = self.line;
         for (index, Column { name, field }) in self.columns.iter().enumerate() {
             let lowercase = name.to_lowercase();
             let is_significant = SIGNIFICANT_WORDS.iter().any(|word| lowercase.contains(word));
@@ -230,16 +255,23 @@ fn explain_missing_header(text: &Text, options: &InputOptions) -> anyhow::Error 
         _ if text.rest().trim_start().starts_with('<') => {
             anyhow!("it is HTML or XML, perhaps from a failed download: expected JSON or CSV")
         }
+        _ if options.documents => anyhow!(
+            "line {first}: not a JSON object, and no header has the column `{}`: name the column \
+             with the keys with --key-field; column numbers need --no-header, and an unusual \
+             separator --separator",
+            excerpt(options.key_name())
+        ),
         _ if options.key_field.is_some() || options.value_field.is_some() => anyhow!(
             "line {first}: no header has both `{}` and `{}`: correct --key-field and \
-             --value-field; column numbers need --no-header, and an unusual separator --separator",
-            excerpt(options.key_field.as_deref().unwrap_or("key")),
+             --value-field; column numbers need --no-header, and an unusual separator --separator; \
+             {DOCUMENTS_ADVICE}",
+            excerpt(options.key_name()),
             excerpt(options.value_field.as_deref().unwrap_or("value"))
         ),
         _ => anyhow!(
             "line {first}: not a JSON object, and not a CSV header with a key and a value column: \
              name the columns with --key-field and --value-field, or use --no-header if the first \
-             row is data; an unusual separator needs --separator"
+             row is data; an unusual separator needs --separator; {DOCUMENTS_ADVICE}"
         ),
     }
 }

@@ -3,6 +3,7 @@
 //! This file steps over the brackets and commas around the records, and `serde_json` parses each
 //! record. So a document of any size needs the memory of one record.
 
+use crate::document;
 use crate::json_syntax::{advice, error_offset, stray_character_advice};
 use crate::object::{Dialect, Object, value_text};
 use crate::options::Format;
@@ -43,6 +44,8 @@ impl JsonReader {
             Format::Etcd => Dialect::Etcd,
             _ => Dialect::Plain,
         });
+        // A document may have any fields, also those that identify another store.
+        let dialect = if options.documents { Some(Dialect::Plain) } else { dialect };
         JsonReader { container: Container::Top, needs_comma: false, is_nested: false, dialect }
     }
 
@@ -75,11 +78,14 @@ impl JsonReader {
                 (Top | Array | EtcdArray, '{') => {
                     return self.read_object(text, options, warnings).map(Some);
                 }
-                (Map, '"') => return self.read_map_entry(text, options).map(Some),
+                (Map, '"') => return self.read_map_entry(text, options, warnings).map(Some),
                 (EtcdResponse, '"') => self.read_etcd_field(text, warnings)?,
                 (Map | EtcdResponse, _) => {
                     bail!("line {line}: invalid JSON: expected a name in double quotes")
                 }
+                (Top | Array, _) if options.documents => bail!(
+                    "line {line}: not a JSON object: --documents needs one object for each record"
+                ),
                 (Top | Array | EtcdArray, _) => bail!(
                     "line {line}: not a JSON object: expected {{\"key\":\"…\",\"value\":\"…\"}}; \
                      for a table, use --format csv"
@@ -137,6 +143,9 @@ impl JsonReader {
         options: &InputOptions,
         warnings: &mut Warnings,
     ) -> anyhow::Result<Record> {
+        if options.documents {
+            return document::from_object(object, line, options, warnings);
+        }
         let dialect = match self.dialect {
             _ if self.container == Container::EtcdArray => Dialect::Etcd,
             Some(dialect) => dialect,
@@ -171,11 +180,16 @@ impl JsonReader {
         &mut self,
         text: &mut Text,
         options: &InputOptions,
+        warnings: &mut Warnings,
     ) -> anyhow::Result<Record> {
         let line = text.line();
         let key = read_name(text)?;
         let value = parse(text, |json| first_value::<Box<RawValue>>(json))?;
         self.needs_comma = true;
+        if options.documents {
+            let record = document::from_map_entry(&key, &value, line, options, warnings);
+            return record.with_context(|| format!("line {line}"));
+        }
         let to_record = || {
             let mut draft = Draft::default();
             draft.set(Field::Value, "value", value_text(&key, &value, options)?)?;

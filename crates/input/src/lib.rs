@@ -3,6 +3,7 @@
 //!
 //! A [`Source`] gives bytes, `decompress` unpacks them, `text` converts them to UTF-8, and `json`
 //! or `table` finds the records. Each step recognizes its input by the content, and streams it.
+//! With `--documents`, `document` converts each whole record to a JSON document.
 //!
 //! No step guesses. If an input has two meanings, the error names the flag that chooses one. If a
 //! part of it is left out, there is a warning.
@@ -11,6 +12,7 @@
 mod cell_warnings;
 mod collection;
 mod decompress;
+mod document;
 mod header;
 mod json;
 pub mod json_syntax;
@@ -33,6 +35,7 @@ pub use source::{Source, refuse_redis_directory};
 
 use anyhow::bail;
 use collection::PartOrder;
+use document::SeenKeys;
 use flotilla_types::Space;
 use json::JsonReader;
 use options::Format;
@@ -52,6 +55,8 @@ pub struct Records {
     warnings: Warnings,
     count: u64,
     order: PartOrder,
+    /// `None` if a key may occur twice.
+    seen_keys: Option<SeenKeys>,
     target: Option<Space>,
     /// The database of the first record.
     source: Option<Space>,
@@ -60,7 +65,7 @@ pub struct Records {
 enum Reader {
     Empty,
     Json(JsonReader),
-    Table(TableReader),
+    Table(Box<TableReader>),
 }
 
 /// Each warning, with the first line that caused it.
@@ -82,12 +87,19 @@ impl Records {
             Some(format) => format == Format::Csv,
             None => options.describe_table() || !start.starts_with(['{', '[']),
         };
+        if options.documents {
+            document::check_options(options)?;
+        }
+        if !is_table && !options.number_field.is_empty() {
+            bail!("--number-field is only for tables: remove it, because JSON keeps its own types");
+        }
+        let needs_unique_keys = options.documents && !options.allow_duplicates;
         let mut warnings = Warnings::default();
         let reader = if is_empty && text.is_complete() {
             text.consume(text.rest().len());
             Reader::Empty
         } else if is_table {
-            Reader::Table(TableReader::open(&mut text, options, &mut warnings)?)
+            Reader::Table(Box::new(TableReader::open(&mut text, options, &mut warnings)?))
         } else {
             Reader::Json(JsonReader::new(options))
         };
@@ -98,6 +110,7 @@ impl Records {
             warnings,
             count: 0,
             order: PartOrder::default(),
+            seen_keys: needs_unique_keys.then(SeenKeys::default),
             target: None,
             source: None,
         })
@@ -114,7 +127,8 @@ impl Records {
     /// # Errors
     /// If the input is invalid or ambiguous. The error names the line.
     pub fn read(&mut self) -> anyhow::Result<Option<Record>> {
-        let Records { text, reader, options, warnings, count, order, target, source } = self;
+        let Records { text, reader, options, warnings, count, order, seen_keys, target, source } =
+            self;
         let mut record = match reader {
             Reader::Empty => None,
             Reader::Json(reader) => reader.read(text, options, warnings)?,
@@ -137,6 +151,9 @@ impl Records {
             );
         }
         order.check(record.as_ref())?;
+        if let (Some(record), Some(seen_keys)) = (&record, seen_keys) {
+            seen_keys.add(record)?;
+        }
         if let (Some(record), Some(target)) = (&mut record, *target)
             && !record.is_library
         {

@@ -1,6 +1,7 @@
 //! Converts one JSON object to a record, as Flotilla, Consul or etcd means it.
 
 use crate::collection::{CollectionFields, parse_db};
+use crate::document::DOCUMENTS_ADVICE;
 use crate::record::{Draft, Field, Record, excerpt, is_same_name};
 use crate::{InputOptions, Warnings};
 use anyhow::{anyhow, bail, ensure};
@@ -87,7 +88,9 @@ impl Object<'_> {
             match Field::named(name, options) {
                 Some(Field::Value) if is_null => has_null_value = true,
                 Some(_) if is_null => {}
-                Some(field) => dialect.set(&mut draft, field, name, json, options)?,
+                Some(field) => dialect
+                    .set(&mut draft, field, name, json, options)
+                    .map_err(|error| self.recommend_documents(error, options))?,
                 None if name == "db" => draft.space = parse_db(json.get())?,
                 None if name == "type" && json.get() == "\"json\"" => is_document = true,
                 None if self.is_collection(options) && collection.set(name, json.get()) => {}
@@ -162,8 +165,17 @@ impl Object<'_> {
             && !self.fields().any(|(name, _)| is_value(name))
     }
 
-    fn fields(&self) -> impl Iterator<Item = (&str, &RawValue)> {
+    pub(super) fn fields(&self) -> impl Iterator<Item = (&str, &RawValue)> {
         self.0.iter().map(|(name, json)| (&*name.0, *json))
+    }
+
+    /// A record without a value is probably meant as a document.
+    fn recommend_documents(&self, error: anyhow::Error, options: &InputOptions) -> anyhow::Error {
+        let is_value = |(name, _)| Field::named(name, options).is_some_and(Field::is_value);
+        if self.fields().any(is_value) || self.is_collection(options) {
+            return error;
+        }
+        anyhow!("{error:#}; {DOCUMENTS_ADVICE}")
     }
 
     /// Ignoring a field, such as `ttl`, could change the data.
@@ -184,17 +196,18 @@ impl Object<'_> {
                  --ignore-field '{name}'"
             )
         } else if has(Field::is_key) {
-            "name the field that has the value with --value-field".to_owned()
+            format!("name the field that has the value with --value-field; {DOCUMENTS_ADVICE}")
         } else if let Some((list, _)) = list {
             format!(
                 "if the records are in `{0}`, use `jq '.\"{0}\"' FILE | flotilla import`; if the \
-                 names are the keys, use --format map",
+                 names are the keys, use --format map; {DOCUMENTS_ADVICE}",
                 excerpt(list)
             )
         } else {
-            "name the fields with --key-field and --value-field; if the names are the keys, use \
-             --format map"
-                .to_owned()
+            format!(
+                "name the fields with --key-field and --value-field; if the names are the keys, \
+                 use --format map; {DOCUMENTS_ADVICE}"
+            )
         };
         anyhow!("unknown field `{name}`: {next_step}")
     }
@@ -263,13 +276,13 @@ fn is_string(json: &RawValue) -> bool {
     json.get().starts_with('"')
 }
 
-fn string(name: &str, json: &RawValue) -> anyhow::Result<String> {
+pub(super) fn string(name: &str, json: &RawValue) -> anyhow::Result<String> {
     serde_json::from_str(json.get()).map_err(|_| {
         anyhow!("`{}` has a \\u escape that is half a character: correct it", excerpt(name))
     })
 }
 
-fn kind(json: &RawValue) -> &'static str {
+pub(super) fn kind(json: &RawValue) -> &'static str {
     match json.get().bytes().next() {
         Some(b'{') => "an object",
         Some(b'[') => "an array",

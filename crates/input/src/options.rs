@@ -27,6 +27,19 @@ pub struct InputOptions {
     /// JSON: store a value that is not a string, such as 42 or {"a":1}, as its JSON text.
     #[arg(long)]
     pub(super) json_values: bool,
+    /// Store each whole record as a JSON document, under the key in --key-field.
+    #[arg(long, conflicts_with_all = ["value_field", "json_values"], help_heading = "Documents")]
+    pub(super) documents: bool,
+    /// Put this text before each key, such as `user:`.
+    #[arg(long, value_name = "TEXT", requires = "documents", help_heading = "Documents")]
+    pub(super) key_prefix: Option<String>,
+    /// Tables: store this column as numbers, not as strings. Can be repeated.
+    #[arg(long, alias = "number-column", value_name = "NAME")]
+    #[arg(requires = "documents", help_heading = "Documents")]
+    pub(super) number_field: Vec<String>,
+    /// Accept records with the same key. The later one wins.
+    #[arg(long, requires = "documents", help_heading = "Documents")]
+    pub(super) allow_duplicates: bool,
     /// Tables: the character between cells, or `tab`.
     #[arg(long, alias = "delimiter", value_name = "CHAR", value_parser = parse_separator)]
     pub(super) separator: Option<u8>,
@@ -71,6 +84,10 @@ impl InputOptions {
     /// Whether the flags show that the input is a table, even if it starts like JSON.
     pub(super) fn describe_table(&self) -> bool {
         self.separator.is_some() || self.no_header
+    }
+
+    pub(super) fn key_name(&self) -> &str {
+        self.key_field.as_deref().unwrap_or("key")
     }
 }
 

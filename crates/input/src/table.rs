@@ -1,6 +1,7 @@
 //! Converts the rows of a table to records. Keys and values are text: `007` stays `007`.
 
-use crate::cell_warnings::cell_warning;
+use crate::cell_warnings::check_cell;
+use crate::document::DocumentColumns;
 use crate::header::{Column, Header, SEPARATORS};
 use crate::options::LastRow;
 use crate::record::{Draft, Field, Record, is_same_name};
@@ -14,6 +15,8 @@ const TOTAL_LABELS: [&str; 6] = ["total", "totals", "grand total", "sum", "summe
 
 pub(super) struct TableReader {
     header: Header,
+    /// Only with `--documents`.
+    documents: Option<DocumentColumns>,
     /// Read ahead, to recognize the last row.
     next: Option<Row>,
 }
@@ -25,6 +28,8 @@ impl TableReader {
         warnings: &mut Warnings,
     ) -> anyhow::Result<TableReader> {
         let header = Header::read(text, options, warnings)?;
+        let documents = options.documents.then(|| DocumentColumns::new(&header, options, warnings));
+        let documents = documents.transpose().with_context(|| format!("line {}", header.line))?;
         let mut next = header.syntax.read_row(text)?;
         match &next {
             Some(row) if options.no_header && is_header(row) => {
@@ -36,10 +41,23 @@ impl TableReader {
             }
             _ => {}
         }
-        Ok(TableReader { header, next })
+        Ok(TableReader { header, documents, next })
     }
 
     pub(super) fn read(
+        &mut self,
+        text: &mut Text,
+        options: &InputOptions,
+        warnings: &mut Warnings,
+    ) -> anyhow::Result<Option<Record>> {
+        let record = self.read_record(text, options, warnings)?;
+        if let (None, Some(documents)) = (&record, &self.documents) {
+            documents.warn_about_numbers(self.header.line, warnings);
+        }
+        Ok(record)
+    }
+
+    fn read_record(
         &mut self,
         text: &mut Text,
         options: &InputOptions,
@@ -56,11 +74,11 @@ impl TableReader {
             ),
             _ => {}
         }
-        self.to_record(row, options, warnings).map(Some).with_context(|| format!("line {line}"))
+        self.convert(row, options, warnings).map(Some).with_context(|| format!("line {line}"))
     }
 
-    fn to_record(
-        &self,
+    fn convert(
+        &mut self,
         row: Row,
         options: &InputOptions,
         warnings: &mut Warnings,
@@ -68,6 +86,9 @@ impl TableReader {
         self.check_shape(&row, options)?;
         if row.cells.len() > self.header.width {
             warnings.add(row.line, "separators at the end of a row are not part of its value");
+        }
+        if let Some(documents) = &mut self.documents {
+            return documents.convert(&row, options, warnings);
         }
         let mut draft = Draft::default();
         for (cell, Column { name, field }) in row.cells.into_iter().zip(&self.header.columns) {
@@ -77,7 +98,7 @@ impl TableReader {
                 Some(_) => !cell.is_blank(),
             };
             if is_set && let Some(field) = *field {
-                if let Some(warning) = self.check_cell(&cell, field, options)? {
+                if let Some(warning) = check_cell(&cell, field, self.header.syntax, options)? {
                     warnings.add(row.line, warning);
                 }
                 draft.set(field, name, cell.text)?;
@@ -94,6 +115,7 @@ impl TableReader {
         let is_too_wide = row.cells.len() > self.header.width && !may_be_padded;
         if is_too_wide || !row.cells.iter().skip(columns.len()).all(Cell::is_blank) {
             let other_step = match options.no_header {
+                true if options.documents => "give all rows the same columns",
                 true => "choose columns with --key-field and --value-field",
                 false => "give each column a name",
             };
@@ -113,7 +135,8 @@ impl TableReader {
         }
         let is_name = |(cell, column): (&Cell, &Column)| is_same_name(&cell.text, &column.name);
         // In files that were joined, the second header may have other columns.
-        let repeats_header = row.cells.iter().zip(columns).all(is_name) || is_header(row);
+        let is_other_header = !options.documents && is_header(row);
+        let repeats_header = row.cells.iter().zip(columns).all(is_name) || is_other_header;
         if !options.no_header && repeats_header {
             bail!(
                 "the row repeats the header: delete it, or use --no-header and --skip-lines if it \
@@ -121,30 +144,6 @@ impl TableReader {
             );
         }
         Ok(())
-    }
-
-    /// Returns a warning if the author may have meant something other than the exact text.
-    fn check_cell(
-        &self,
-        cell: &Cell,
-        field: Field,
-        options: &InputOptions,
-    ) -> anyhow::Result<Option<&'static str>> {
-        if cell.text.contains('\0') {
-            bail!(
-                "a cell has a NUL character, from padding or a mix of encodings: remove it, or \
-                 put binary data in key_b64 or value_b64"
-            );
-        }
-        let is_text = matches!(field, Field::Key | Field::Value);
-        if is_text && options.spaces.is_none() && cell.is_padded() {
-            bail!(
-                "the {} starts or ends with a space: use --spaces trim, or --spaces keep if \
-                 spaces are data",
-                if field == Field::Key { "key" } else { "value" }
-            );
-        }
-        Ok(if is_text { cell_warning(cell, field, self.header.syntax) } else { None })
     }
 }
 

@@ -10,7 +10,7 @@ struct Flags {
 }
 
 /// The records as `key=value` or `key=value@expiry`, and the warnings.
-fn read(input: impl AsRef<[u8]>, flags: &str) -> anyhow::Result<(Vec<String>, String)> {
+pub(crate) fn read(input: impl AsRef<[u8]>, flags: &str) -> anyhow::Result<(Vec<String>, String)> {
     let flags = Flags::try_parse_from(["import"].into_iter().chain(flags.split_whitespace()))?;
     let mut records =
         Records::open(Box::new(Cursor::new(input.as_ref().to_vec())), &flags.options)?;
@@ -23,19 +23,19 @@ fn read(input: impl AsRef<[u8]>, flags: &str) -> anyhow::Result<(Vec<String>, St
 }
 
 #[track_caller]
-fn assert_read(input: impl AsRef<[u8]>, flags: &str, expected: &[&str]) {
+pub(crate) fn assert_read(input: impl AsRef<[u8]>, flags: &str, expected: &[&str]) {
     let shown = input.as_ref().escape_ascii().to_string();
     assert_eq!(read(input, flags).expect(&shown).0, expected, "{shown}");
 }
 
 #[track_caller]
-fn assert_refused(input: impl AsRef<[u8]>, flags: &str, expected: &str) {
+pub(crate) fn assert_refused(input: impl AsRef<[u8]>, flags: &str, expected: &str) {
     let shown = input.as_ref().escape_ascii().to_string();
     let error = format!("{:#}", read(input, flags).expect_err(&shown));
     assert!(error.contains(expected), "{shown}: {error}");
 }
 
-fn encodings(text: &str) -> [Vec<u8>; 5] {
+pub(crate) fn encodings(text: &str) -> [Vec<u8>; 5] {
     let marked = format!("\u{feff}{text}");
     [
         text.into(),

@@ -17,7 +17,7 @@ fn content(name: &str) -> Vec<u8> {
 
 impl TestCluster {
     /// Runs a command whose standard input is a pipe.
-    fn pipe(&self, input: &[u8], arguments: &[&str]) -> (i32, String, String) {
+    pub(super) fn pipe(&self, input: &[u8], arguments: &[&str]) -> (i32, String, String) {
         let mut child = Command::new(binary())
             .args(arguments)
             .args(["--endpoint", &self.endpoints(), "--timeout", "30s"])

@@ -11,6 +11,7 @@ mod commands;
 mod credentials;
 mod databases;
 mod doctor;
+mod documents;
 mod expiry;
 mod field_deadlines;
 mod functions;

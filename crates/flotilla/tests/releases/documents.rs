@@ -81,7 +81,9 @@ fn documents_are_refused_until_the_upgrade_ends() {
     let mut cluster = TestCluster::unpack(RELEASE_06, "one-types");
     let mut redis = start_with(&mut cluster, current_binary());
     redis.run("FLUSHALL");
-    for command in &commands {
+    std::fs::write(cluster.path("rows.csv"), "key,name\nk,Ada\n").expect("written");
+    let import = format!("import --documents {}", cluster.path("rows.csv").display());
+    for command in commands.iter().chain(&[import, "put k 1 --type json".to_owned()]) {
         let (code, output) = cluster.try_command(current_binary(), command);
         assert!(code == 1 && output.contains("needs format level 6"), "{command}: {output}");
     }

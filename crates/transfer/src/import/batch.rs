@@ -38,6 +38,22 @@ pub(super) enum BatchError {
     Permanent(anyhow::Error),
 }
 
+impl BatchError {
+    /// A node refuses a whole batch for one large document, and names only its place: `ops[3]: …`.
+    fn with_line(self, puts: &[Put]) -> BatchError {
+        let BatchError::Permanent(error) = self else { return self };
+        let message = error.to_string();
+        let place = message.strip_prefix("ops[").and_then(|rest| rest.split_once(']'));
+        let put = place.and_then(|(index, _)| puts.get(index.parse::<usize>().ok()?));
+        BatchError::Permanent(match put {
+            Some(put) if put.kind == Kind::Document => {
+                error.context(format!("{} was refused", put.describe()))
+            }
+            _ => error,
+        })
+    }
+}
+
 impl ImportPlan {
     /// A batch has one database.
     pub(super) async fn send_all(mut self, puts: Vec<Put>) -> anyhow::Result<ImportCount> {
@@ -159,7 +175,8 @@ impl ImportPlan {
     ) -> Result<(), BatchError> {
         let if_version = self.only_absent.then_some(0);
         let ops: Vec<_> = puts.iter().map(|put| PutOp { if_version, ..put.op() }).collect();
-        let results = self.post(puts[0].space, &ops).await?;
+        let results =
+            self.post(puts[0].space, &ops).await.map_err(|error| error.with_line(puts))?;
         let mut failed: Vec<Put> = Vec::new();
         let mut failure = None;
         // If a line of a key failed, its later lines must follow in the next attempt.

@@ -7,7 +7,7 @@ use anyhow::bail;
 use flotilla_console::output::warn;
 use flotilla_console::resume::{load, remove, save, with_suffix};
 use flotilla_input::{Record, Records};
-use flotilla_types::ClusterId;
+use flotilla_types::{ClusterId, ValueType};
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
 use std::fs::File;
@@ -149,8 +149,13 @@ impl Position {
         let expiry = record.expires_at_ms.unwrap_or(u64::MAX);
         let numbers = [record.key.len() as u64, record.value.len() as u64, expiry];
         let numbers = numbers.map(u64::to_le_bytes);
+        let value_type = match record.part {
+            Some(part) => part.value_type as u8,
+            None if record.is_document => ValueType::Json as u8,
+            None => 0,
+        };
         // Strings of database 0 have the checksums of earlier releases.
-        let place = [record.space.number(), record.part.map_or(0, |part| part.value_type as u8)];
+        let place = [record.space.number(), value_type];
         let place = if place == [0, 0] { &[][..] } else { &place };
         let parts = [numbers.as_flattened(), &record.key, &record.value, place];
         let checksum = parts.into_iter().fold(self.checksum, crc32c::crc32c_append);
@@ -195,6 +200,17 @@ mod tests {
             let (_, mut records) = resume(&path, content, 1)?;
             assert_eq!(records.read()?.expect("a record").key, b"b");
         }
+        Ok(())
+    }
+
+    #[test]
+    fn import_of_strings_does_not_continue_as_one_of_documents() -> anyhow::Result<()> {
+        let dir = tempfile::tempdir()?;
+        let path = dir.path().join("keys");
+        std::fs::write(with_suffix(&path, ".import"), FORMAT_2)?;
+        let documents = LINES.replace("\"value\"", "\"type\":\"json\",\"value\"");
+        let error = resume(&path, &documents, 1).err().expect("refused");
+        assert!(error.to_string().contains("has changed"), "{error}");
         Ok(())
     }
 

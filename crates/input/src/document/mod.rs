@@ -1,0 +1,139 @@
+//! `--documents`: converts each whole record to a JSON document.
+//!
+//! `object` converts JSON objects, and `row` converts the rows of a table. No name is special, as
+//! `value` or `db` is in other imports: one field gives the key, and stays in the document. A
+//! record is refused if its document would lose a member or the digits of an integer.
+
+mod loss;
+mod object;
+mod row;
+#[cfg(test)]
+mod tests;
+
+pub(super) use object::{from_map_entry, from_object};
+pub(super) use row::DocumentColumns;
+
+use crate::options::Format;
+use crate::record::{Draft, Record, excerpt, is_same_name};
+use crate::{InputOptions, Warnings};
+use anyhow::{anyhow, bail, ensure};
+use flotilla_api::http::parse_document;
+use std::collections::BTreeMap;
+
+/// For errors about records that do not have a key and a value.
+pub(super) const DOCUMENTS_ADVICE: &str =
+    "to store each whole record as a JSON document, use --documents --key-field NAME";
+
+/// Refuses the combinations of flags that depend on the value of `--format`.
+pub(super) fn check_options(options: &InputOptions) -> anyhow::Result<()> {
+    match options.format {
+        Some(Format::Consul | Format::Etcd) => {
+            bail!("--documents cannot be used with --format consul or --format etcd: remove one")
+        }
+        Some(Format::Map) if options.key_field.is_some() => {
+            bail!("with --format map, the names are the keys: remove --key-field")
+        }
+        _ => Ok(()),
+    }
+}
+
+/// The position of the name that a flag means. An exact match comes first, because a record may
+/// have both `id` and `_id`.
+pub(super) fn find_name<'a>(names: impl Iterator<Item = &'a str>, wanted: &str) -> Option<usize> {
+    let mut similar = None;
+    for (position, name) in names.enumerate() {
+        if name == wanted {
+            return Some(position);
+        }
+        if similar.is_none() && is_same_name(name, wanted) {
+            similar = Some(position);
+        }
+    }
+    similar
+}
+
+/// The positions of the names that `--ignore-field` leaves out.
+fn find_ignored(
+    names: &[&str],
+    line: u64,
+    options: &InputOptions,
+    warnings: &mut Warnings,
+) -> Vec<usize> {
+    let mut ignored = Vec::new();
+    for wanted in &options.ignore_field {
+        let Some(first) = find_name(names.iter().copied(), wanted) else { continue };
+        let name = names[first];
+        if !name.eq_ignore_ascii_case(wanted) {
+            let warning = format!("--ignore-field '{wanted}' leaves out `{}`", excerpt(name));
+            warnings.add(line, &warning);
+        }
+        ignored.extend((first..names.len()).filter(|position| names[*position] == name));
+    }
+    ignored
+}
+
+/// Collects the members of one document.
+#[derive(Default)]
+struct Members {
+    /// With commas between them.
+    json: String,
+    has_expiry: bool,
+}
+
+impl Members {
+    fn add(&mut self, name: &str, json: &str) {
+        if !self.json.is_empty() {
+            self.json.push(',');
+        }
+        self.json.push_str(&quote(name));
+        self.json.push(':');
+        self.json.push_str(json);
+        self.has_expiry |= name == "expires_at_ms";
+    }
+
+    fn into_record(
+        self,
+        key: &str,
+        line: u64,
+        options: &InputOptions,
+        warnings: &mut Warnings,
+    ) -> anyhow::Result<Record> {
+        ensure!(!key.is_empty(), "the key is empty: fill it in, or delete the record");
+        if self.has_expiry {
+            let warning = "expires_at_ms is stored in the document, and its key does not expire";
+            warnings.add(line, warning);
+        }
+        let json = format!("{{{}}}", self.json);
+        let document = parse_document(json.as_bytes(), usize::MAX)
+            .map_err(|problem| anyhow!("{}", problem.detail))?;
+        loss::check("", &json)?;
+        let prefix = options.key_prefix.as_deref().unwrap_or_default();
+        let mut draft = Draft::default();
+        draft.key = Some(format!("{prefix}{key}").into_bytes());
+        draft.value = Some(document.into());
+        Ok(Record { is_document: true, ..draft.finish(line)? })
+    }
+}
+
+fn quote(text: &str) -> String {
+    serde_json::to_string(text).expect("any text can be a JSON string")
+}
+
+/// The line of each key so far. A repeated key usually means that `--key-field` names a field that
+/// is not unique, so that most records would be lost.
+#[derive(Default)]
+pub(super) struct SeenKeys(BTreeMap<Box<[u8]>, u64>);
+
+impl SeenKeys {
+    pub(super) fn add(&mut self, record: &Record) -> anyhow::Result<()> {
+        if let Some(first) = self.0.insert(record.key.as_slice().into(), record.line) {
+            bail!(
+                "line {}: the key `{}` is also in line {first}: name a unique field with \
+                 --key-field, or use --allow-duplicates to let the later record win",
+                record.line,
+                excerpt(&String::from_utf8_lossy(&record.key))
+            );
+        }
+        Ok(())
+    }
+}

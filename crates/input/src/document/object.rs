@@ -1,0 +1,92 @@
+//! Converts a JSON object to a document.
+
+use super::loss::is_integer;
+use super::{Members, find_ignored, find_name};
+use crate::object::{Object, kind, string};
+use crate::record::{Record, excerpt};
+use crate::{InputOptions, Warnings};
+use anyhow::{anyhow, bail, ensure};
+use serde_json::value::RawValue;
+
+pub(crate) fn from_object(
+    object: &Object<'_>,
+    line: u64,
+    options: &InputOptions,
+    warnings: &mut Warnings,
+) -> anyhow::Result<Record> {
+    let key = key_of(object, options.key_name())?;
+    if key.trim() != key || key.contains(char::is_control) {
+        warnings.add(line, "a key is imported with spaces around it, or with a control character");
+    }
+    members_of(object, line, options, warnings).into_record(&key, line, options, warnings)
+}
+
+/// For `--format map`.
+pub(crate) fn from_map_entry(
+    key: &str,
+    json: &RawValue,
+    line: u64,
+    options: &InputOptions,
+    warnings: &mut Warnings,
+) -> anyhow::Result<Record> {
+    ensure!(
+        json.get().starts_with('{'),
+        "`{}` is not a JSON object: --documents needs one object for each record",
+        excerpt(key)
+    );
+    let object = serde_json::from_str(json.get())?;
+    members_of(&object, line, options, warnings).into_record(key, line, options, warnings)
+}
+
+fn members_of(
+    object: &Object<'_>,
+    line: u64,
+    options: &InputOptions,
+    warnings: &mut Warnings,
+) -> Members {
+    let names = Vec::from_iter(object.fields().map(|(name, _)| name));
+    let ignored = find_ignored(&names, line, options, warnings);
+    let mut members = Members::default();
+    for (position, (name, json)) in object.fields().enumerate() {
+        if !ignored.contains(&position) {
+            members.add(name, json.get());
+        }
+    }
+    members
+}
+
+fn key_of(object: &Object<'_>, wanted: &str) -> anyhow::Result<String> {
+    let position = find_name(object.fields().map(|(name, _)| name), wanted);
+    let Some((name, json)) = position.and_then(|position| object.fields().nth(position)) else {
+        return Err(explain_missing_key(object, wanted));
+    };
+    if is_integer(json.get()) {
+        return Ok(json.get().to_owned());
+    }
+    if !json.get().starts_with('"') {
+        bail!(
+            "the key `{}` is {}: expected a string, or an integer as plain digits",
+            excerpt(name),
+            kind(json)
+        );
+    }
+    string(name, json)
+}
+
+fn explain_missing_key(object: &Object<'_>, wanted: &str) -> anyhow::Error {
+    let has_objects = |json: &RawValue| {
+        json.get().strip_prefix('[').is_some_and(|rest| rest.trim_start().starts_with('{'))
+    };
+    let other_step = match object.fields().find(|(_, json)| has_objects(json)) {
+        Some((list, _)) => format!(
+            "if the records are in `{0}`, import the output of `jq '.\"{0}\"' FILE`",
+            excerpt(list)
+        ),
+        None => "if the names are the keys, use --format map".to_owned(),
+    };
+    anyhow!(
+        "the record has no field `{}` for its key: add it, or name another with --key-field; \
+         {other_step}",
+        excerpt(wanted)
+    )
+}
