@@ -103,6 +103,7 @@ If a JSON export from a cluster is interrupted, the same command continues.")]
     #[command(after_help = "Examples:
   flotilla import keys.ndjson.gz
   flotilla import prices.csv --key-field sku --value-field price
+  flotilla import bikes.csv --documents --key-field id --key-prefix bike: --number-field price
   consul kv export | flotilla import
   etcdctl get --prefix '' -w json | flotilla import
   flotilla import --from redis://127.0.0.1:6379 --follow

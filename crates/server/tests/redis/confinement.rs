@@ -3,7 +3,6 @@
 use super::{Client, example, start_with};
 use crate::servers::{Server, on_one_thread};
 use flotilla_commands::{Command, Flags};
-use flotilla_local_cluster::polling::wait_for;
 use serde_json::Value;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -73,8 +72,12 @@ fn no_route_reaches_another_database() {
         let before = server.ask("GET", "/v1/kv", "").await;
         let index = r#"{"prefix":"s","fields":{"t":"tag"}}"#;
         server.ask("PUT", &format!("/v1/indexes/{SECRET}"), index).await;
-        let shows_index = async || server.ask("GET", "/v1/cluster", "").await.1.contains(SECRET);
-        wait_for("the status has the index", Duration::from_secs(30), shows_index).await.unwrap();
+        let reported = async {
+            while !server.ask("GET", "/v1/cluster", "").await.1.contains(SECRET) {
+                tokio::time::sleep(Duration::from_millis(20)).await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(30), reported).await.expect("it is in the status");
         let document: Value =
             serde_json::from_str(&server.ask("GET", "/openapi.json", "").await.1).unwrap();
         for (template, item) in document["paths"].as_object().unwrap() {
