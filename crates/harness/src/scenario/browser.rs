@@ -166,7 +166,7 @@ impl Browser {
     /// `scheme` is `light` or `dark`.
     pub fn set_view(&mut self, scheme: &str, width: u32) -> anyhow::Result<()> {
         let metrics =
-            json!({"width": width, "height": 900, "deviceScaleFactor": 1, "mobile": false});
+            json!({"width": width, "height": 800, "deviceScaleFactor": 1, "mobile": false});
         self.call("Emulation.setDeviceMetricsOverride", metrics)?;
         self.call(
             "Emulation.setEmulatedMedia",

@@ -1,5 +1,7 @@
 //! The dashboard in a browser. It must report faults of the cluster without a reload, and its form
-//! must read and write keys.
+//! must read and write keys. `views` checks the addresses, the types and the searches.
+
+mod views;
 
 use super::browser::{Browser, find_chromium};
 use crate::node_client::NodeClient;
@@ -19,10 +21,11 @@ use std::time::Duration;
 const UPDATE_TIME_MAX: Duration = Duration::from_secs(30);
 /// The same after a restart of nodes.
 const RECOVERY_TIME_MAX: Duration = Duration::from_secs(90);
-const TRAFFIC_TIME: Duration = Duration::from_secs(5);
-/// Longer, so that the charts in the documentation have content.
-const SCREENSHOT_TRAFFIC_TIME: Duration = Duration::from_secs(90);
-const SCREENSHOT_BYTES_MAX: usize = 250_000;
+/// The page takes one sample per second.
+const TRAFFIC_SAMPLES: usize = 3;
+/// More, so that the charts in the documentation have content.
+const SCREENSHOT_TRAFFIC_SAMPLES: usize = 20;
+const SCREENSHOT_BYTES_MAX: usize = 150_000;
 
 const WIDE: u32 = 1280;
 /// The narrowest supported window.
@@ -33,11 +36,32 @@ const HEALTH: &str = "document.getElementById('health').innerText";
 const KEY_RESULT: &str = "document.getElementById('key-result').innerText";
 const CONNECTION: &str = "document.getElementById('connection')";
 const CONFIRM: &str = "document.getElementById('confirm').open";
-const CAPTIONS: &str =
-    "[...document.querySelectorAll('.traffic figcaption')].map((each) => each.innerText)";
-/// Where the line of reads ends for each node, in seconds from the start of the time axis.
-const LINE_ENDS: &str = "[...document.querySelectorAll('path.reads')]\
-    .map((line) => line.getBBox()).map((box) => box.x + box.width)";
+const LIST_RESULT: &str = "document.getElementById('scan-result').innerText";
+const ROWS: &str = "document.getElementById('item-rows').innerText";
+const SHOWN: &str = "document.getElementById('shown').innerText";
+const CLUSTER_RATES: &str = "document.querySelector('#traffic figcaption').innerText";
+const NODE_RATES: &str = "document.querySelector('#node-traffic figcaption').innerText";
+/// The share of the time axis that is left of the end of a node's line.
+const LINE_END: &str = "(({x, width}) => (x + width) / 300)\
+    (document.querySelector('#node-traffic path.reads').getBBox())";
+
+/// An address, and the name of its picture in the docs for a wide or a narrow window.
+type Layout = (&'static str, Option<&'static str>, Option<&'static str>);
+
+const LIGHT_LAYOUTS: [Layout; 6] = [
+    ("overview", Some("overview"), None),
+    ("data?prefix=fleet:&key=fleet:log", Some("data"), Some("data")),
+    ("data?index=bikes&q=@price:[0+2000]&sort=price&key=bike:2", Some("search"), None),
+    ("changes", None, None),
+    ("shards", Some("shards"), None),
+    ("nodes/n1", Some("node"), None),
+];
+const DARK_LAYOUTS: [Layout; 4] = [
+    ("overview", Some("node-down"), Some("node-down")),
+    ("data?index=bikes&q=trail", None, Some("search")),
+    ("shards", None, None),
+    ("nodes/n3", None, None),
+];
 
 pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()> {
     find_chromium()?;
@@ -57,13 +81,9 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
     )?;
     // A reload would remove this.
     page.browser.evaluate("window.isFirstLoad = true")?;
-    let has_charts = "document.querySelectorAll('.traffic figure').length === 6";
-    page.expect(
-        "traffic of each node",
-        has_charts,
-        "document.querySelector('.traffic figcaption').innerText",
-        UPDATE_TIME_MAX,
-    )?;
+    let has_rates = format!("{CLUSTER_RATES}.includes('reads/s')");
+    page.expect("traffic of the cluster", &has_rates, CLUSTER_RATES, UPDATE_TIME_MAX)?;
+    page.go("nodes")?;
     let calls = "document.getElementById('calls').innerText";
     let has_figures = format!("{calls}.includes('scripts/s') && !{calls}.includes('–')");
     page.expect("figures of scripts", &has_figures, calls, UPDATE_TIME_MAX)?;
@@ -72,6 +92,7 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
     let result = page.use_keyboard();
     page.report.case("arrow keys select a shard", result);
     page.use_keys(&cluster).await;
+    page.check_views(&cluster).await?;
 
     // Killed at the end of this thread, or below.
     let mut bench = flotilla_command(&context.binary);
@@ -93,8 +114,15 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
         spawn_bound(bench.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()))
             .context("starting flotilla bench")?;
     let screenshots = context.options.screenshots.as_deref();
-    std::thread::sleep(if screenshots.is_some() { SCREENSHOT_TRAFFIC_TIME } else { TRAFFIC_TIME });
-    page.check_width("light", screenshots)?;
+    let samples = if screenshots.is_some() { SCREENSHOT_TRAFFIC_SAMPLES } else { TRAFFIC_SAMPLES };
+    // The sum exceeds the rate of each node only if several nodes count.
+    let is_sum = "(sample) => sample.reads > Math.max(...[...state.traffic.values()]\
+                  .map((own) => own.find(({at_ms}) => at_ms === sample.at_ms)?.reads))";
+    let has_sums = format!("state.clusterTraffic.filter({is_sum}).length >= {samples}");
+    page.go("overview")?;
+    page.expect("the chart adds up the nodes", &has_sums, CLUSTER_RATES, RECOVERY_TIME_MAX)?;
+    page.check_layouts("light", &LIGHT_LAYOUTS, screenshots)?;
+    page.go("overview")?;
     cluster.kill(&[2]);
     let is_shown = format!(
         "{NODES_UP} === 2 && /n3 has been down for \\d+ s: [^]*2 of 3 replicas/.test({HEALTH})"
@@ -103,13 +131,16 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
     let has_code =
         format!("document.querySelector('#health code') !== null && !{HEALTH}.includes('`')");
     page.expect("commands appear as code", &has_code, HEALTH, UPDATE_TIME_MAX)?;
-    let captions = format!("{CAPTIONS}.join('; ')");
-    let has_no_rate = format!("/reads/.test({CAPTIONS}[0]) && !/reads/.test({CAPTIONS}[4])");
-    page.expect("a silent node has no rate", &has_no_rate, &captions, UPDATE_TIME_MAX)?;
-    let ends_earlier = format!("{LINE_ENDS}[2] < {LINE_ENDS}[0] - 2");
-    let ends = format!("{LINE_ENDS}.join()");
-    page.expect("the charts share a time axis", &ends_earlier, &ends, UPDATE_TIME_MAX)?;
-    page.check_width("dark", screenshots)?;
+    let has_whole_flags = "[...document.querySelectorAll('#health .flag')].filter((flag) => \
+                           getComputedStyle(flag).whiteSpace === 'nowrap').map((flag) => \
+                           flag.innerText).join() === '--force,--join'";
+    page.expect("flags do not break", has_whole_flags, HEALTH, UPDATE_TIME_MAX)?;
+    page.expect("the cluster still has a rate", &has_rates, CLUSTER_RATES, UPDATE_TIME_MAX)?;
+    page.go("nodes/n3")?;
+    let has_no_rate = format!("{NODE_RATES} === 'no current data' && {LINE_END} < 0.99");
+    page.expect("a silent node has no rate", &has_no_rate, NODE_RATES, UPDATE_TIME_MAX)?;
+    page.check_layouts("dark", &DARK_LAYOUTS, screenshots)?;
+    page.go("overview")?;
     bench.kill()?;
     bench.wait()?;
 
@@ -122,6 +153,9 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
         "{NODES_UP} === 1 && !{own_view}.hidden && {HEALTH}.includes('n1 has not reached n2')"
     );
     page.expect("two nodes are killed", &is_shown, HEALTH, UPDATE_TIME_MAX)?;
+    let result = page.browse_without_quorum();
+    page.report.case("views without a quorum", result);
+    page.go("overview")?;
     cluster.kill(&[0]);
     let is_shown =
         format!("!{CONNECTION}.hidden && {CONNECTION}.innerText.includes('does not answer')");
@@ -131,14 +165,16 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
         &format!("{CONNECTION}.innerText"),
         UPDATE_TIME_MAX,
     )?;
-    let has_no_rates = format!("!/reads/.test({captions})");
-    page.expect("no rates without an answer", &has_no_rates, &captions, UPDATE_TIME_MAX)?;
+    let has_no_rates = format!("{CLUSTER_RATES} === 'no current data'");
+    page.expect("no rates without an answer", &has_no_rates, CLUSTER_RATES, UPDATE_TIME_MAX)?;
     cluster.launch_missing().await?;
     page.expect("all nodes have recovered", &is_well, HEALTH, RECOVERY_TIME_MAX)?;
     let faults = page.browser.faults().to_vec();
     page.report
         .require(page.browser.evaluate("window.isFirstLoad")? == true, "the page was reloaded");
     page.report.add_faults(faults);
+    let result = page.load_address(&cluster);
+    page.report.case("a new page opens at its address", result);
     page.report.add_faults(cluster.stop());
     Ok(())
 }
@@ -166,29 +202,51 @@ impl Page<'_> {
         Ok(())
     }
 
+    /// Opens an address after `#`, and waits until the page has handled it.
+    fn go(&mut self, address: &str) -> anyhow::Result<()> {
+        self.browser.evaluate(&format!(
+            "new Promise((resolve) => {{ history.replaceState(null, '', '#-'); \
+             addEventListener('hashchange', () => resolve(), {{once: true}}); location.hash = {}; \
+             }})",
+            json!(address)
+        ))?;
+        Ok(())
+    }
+
+    /// Waits until the text of an expression contains `part`, and returns the text.
+    fn wait_text(&mut self, expression: &str, part: &str) -> anyhow::Result<String> {
+        let condition =
+            format!("({expression} ?? '').replace(/\\s+/g, ' ').includes({})", json!(part));
+        let result = self.browser.wait_until(&condition, UPDATE_TIME_MAX);
+        let shown = self.browser.text(expression)?;
+        result.with_context(|| format!("the page shows {shown:?}"))?;
+        Ok(shown)
+    }
+
     async fn check_redis(&mut self, cluster: &Cluster) -> anyhow::Result<()> {
         // Not the node of the page.
         let address = cluster.redis_addresses()[1];
         let mut client = RedisClient::new(address);
         client.call(&["SET", "user:1", "x", "EX", "19800"]).await?;
-        let nodes = "document.getElementById('nodes').innerText";
+        self.go("nodes/n2")?;
+        let facts = "document.getElementById('node-facts').innerText";
         let counts = "document.getElementById('counts').textContent";
         let is_shown = format!(
-            "{nodes}.includes('Redis {address}') && {counts} === 'keys1Redis clients1blocked \
+            "{facts}.includes('{address}') && {counts} === 'keys1Redis clients1blocked \
              clients0'"
         );
         self.expect("Redis addresses and counts", &is_shown, counts, RECOVERY_TIME_MAX)?;
-        self.list_prefix("user:", 1)?;
-        let rows = "document.getElementById('item-rows').innerText";
-        self.expect("the TTL of a key", &format!("{rows}.includes('5 h')"), rows, UPDATE_TIME_MAX)?;
+        self.go("data")?;
+        let is_listed = format!("{ROWS}.includes('user:1') && {ROWS}.includes('5 h')");
+        self.expect("a key and its TTL, without a click", &is_listed, ROWS, UPDATE_TIME_MAX)?;
         self.browser.type_into("prefix", "user:*")?;
         self.browser.click("#scan-form button")?;
-        let result = "document.getElementById('scan-result').innerText";
-        let has_advice = format!("{result}.includes('not a pattern')");
-        self.expect("a pattern as a prefix", &has_advice, result, UPDATE_TIME_MAX)
+        let has_advice = format!("{LIST_RESULT}.includes('not a pattern')");
+        self.expect("a pattern as a prefix", &has_advice, LIST_RESULT, UPDATE_TIME_MAX)
     }
 
     async fn check_backup(&mut self, cluster: &Cluster) -> anyhow::Result<()> {
+        self.go("overview")?;
         let text = "(document.getElementById('backup')?.innerText ?? '')";
         self.expect("no backup yet", &format!("{text}.endsWith('none')"), text, UPDATE_TIME_MAX)?;
         cluster.run(&["backup", &cluster.directory().join("backup").to_string_lossy()]).await?;
@@ -196,6 +254,7 @@ impl Page<'_> {
     }
 
     fn use_keyboard(&mut self) -> anyhow::Result<String> {
+        self.go("shards")?;
         self.browser.evaluate("document.querySelector('[data-shard][tabindex=\"0\"]').focus()")?;
         for key in ["ArrowRight", "ArrowRight", "ArrowLeft"] {
             self.browser.press(key)?;
@@ -236,20 +295,21 @@ impl Page<'_> {
             "void fetch('v1/batch?db=3', {options}).then(() => window.isWritten = true)"
         ))?;
         self.browser.wait_until("window.isWritten === true", UPDATE_TIME_MAX)?;
-        self.browser.evaluate("document.getElementById('database').value = 3")?;
+        self.select("#database", "3")?;
         self.list_prefix("jobs", 1)?;
-        let is_listed = "document.getElementById('item-rows').innerText.includes('list of 300')";
-        self.browser.wait_until(is_listed, UPDATE_TIME_MAX)?;
+        self.wait_text(ROWS, "jobs list 300 items")?;
         self.click("#item-rows button", "list of 300 items, the first 100 are shown")?;
-        let shown = self.browser.text("document.getElementById('value').value")?;
+        let shown = self.browser.text(SHOWN)?;
         ensure!(shown.matches("<b>job</b>").count() == 100, "the page shows {shown:?}");
         let is_protected = self.browser.evaluate("document.getElementById('put').disabled")?;
         ensure!(is_protected == true, "Put would replace the list with its text");
-        self.browser.evaluate("document.getElementById('database').value = 0")?;
-        self.browser.text(KEY_RESULT)
+        let result = self.browser.text(KEY_RESULT)?;
+        self.select("#database", "0")?;
+        Ok(result)
     }
 
     async fn watch(&mut self, other: &mut NodeClient) -> anyhow::Result<String> {
+        self.go("changes")?;
         self.browser.type_into("watch-prefix", "ship/")?;
         self.browser.click("#watch")?;
         self.browser.wait_until(
@@ -266,6 +326,7 @@ impl Page<'_> {
     }
 
     async fn write_text(&mut self, other: &mut NodeClient) -> anyhow::Result<String> {
+        self.go("data")?;
         let (key, value) = ("café/1 %2F?#", "naïve\n<b>\"text\"</b>");
         self.browser.type_into("key", key)?;
         self.browser.type_into("value", value)?;
@@ -338,8 +399,6 @@ impl Page<'_> {
         self.browser.click("#page-back")?;
         self.wait_rows(20)?;
         self.click("#item-rows button", "ship/01: version")?;
-        // Fewer rows for the screenshots.
-        self.list_prefix("ship/1", 10)?;
         Ok("25 keys on two pages".to_owned())
     }
 
@@ -351,6 +410,16 @@ impl Page<'_> {
             .wait_until(&format!("{KEY_RESULT}.includes({})", json!(text)), UPDATE_TIME_MAX);
         let shown = self.browser.text(KEY_RESULT)?;
         result.with_context(|| format!("after a click on {selector}, the page shows {shown:?}"))
+    }
+
+    fn select(&mut self, selector: &str, value: &str) -> anyhow::Result<()> {
+        self.browser.evaluate(&format!(
+            "{{ const field = document.querySelector({}); field.value = {}; \
+             field.dispatchEvent(new Event('change')); }}",
+            json!(selector),
+            json!(value)
+        ))?;
+        Ok(())
     }
 
     fn choose_text_key(&mut self, key: &str) -> anyhow::Result<()> {
@@ -367,67 +436,72 @@ impl Page<'_> {
 
     fn wait_rows(&mut self, count: usize) -> anyhow::Result<()> {
         self.browser.wait_until(
-            &format!("document.querySelectorAll('#item-rows tr').length === {count}"),
+            &format!(
+                "{LIST_RESULT} !== 'loading …' && \
+                 document.querySelectorAll('#item-rows tr').length === {count}"
+            ),
             UPDATE_TIME_MAX,
         )
     }
 
-    /// The page must fit into wide and narrow windows. Saves the screenshots of the docs.
-    fn check_width(&mut self, scheme: &str, screenshots: Option<&Path>) -> anyhow::Result<()> {
-        for (name, width) in [("wide", WIDE), ("narrow", NARROW)] {
-            self.browser.set_view(scheme, width)?;
-            // The charts are drawn again at the next poll.
-            std::thread::sleep(Duration::from_secs(3));
-            let content = self.browser.evaluate("document.documentElement.scrollWidth")?;
-            let fits = content.as_u64().is_some_and(|content| content <= u64::from(width));
-            self.report.require(
-                fits,
-                format!("the page is {content} px wide in a {scheme} window of {width} px"),
-            );
-            if width == WIDE {
-                let nodes = "document.getElementById('nodes')";
-                let hidden = format!("{nodes}.scrollWidth - {nodes}.clientWidth");
-                let hidden = self.browser.evaluate(&hidden)?;
-                self.report.require(hidden == 0, format!("the table of nodes hides {hidden} px"));
+    /// Each view must fit the width of both windows, and the overview the height of the wide one.
+    /// Saves the screenshots of the docs.
+    fn check_layouts(
+        &mut self,
+        scheme: &str,
+        layouts: &[Layout],
+        screenshots: Option<&Path>,
+    ) -> anyhow::Result<()> {
+        for &(address, wide, narrow) in layouts {
+            self.go(address)?;
+            let is_loaded = "!document.querySelector('main').innerText.includes('loading …')";
+            self.browser.wait_until(is_loaded, UPDATE_TIME_MAX)?;
+            if address.starts_with("data") {
+                self.wait_text("document.getElementById('indexes').innerText", "rejected")?;
             }
-            let is_in_docs = matches!((width, scheme), (WIDE, "light") | (NARROW, "dark"));
-            if let Some(directory) = screenshots.filter(|_| is_in_docs) {
-                self.save_screenshots(directory, &format!("{name}-{scheme}"), width)?;
+            for (size, width, picture) in [("narrow", NARROW, narrow), ("wide", WIDE, wide)] {
+                self.browser.set_view(scheme, width)?;
+                self.browser.wait_until(&format!("innerWidth === {width}"), UPDATE_TIME_MAX)?;
+                let place = format!("#{address} in a {scheme} window of {width} px");
+                self.require_no_overflow(&place, "html", "Width")?;
+                if (address, width) == ("overview", WIDE) {
+                    self.require_no_overflow(&place, "html", "Height")?;
+                    self.require_no_overflow(&place, "#nodes", "Width")?;
+                }
+                if let Some((directory, name)) = screenshots.zip(picture) {
+                    self.save_screenshot(directory, &format!("{name}-{size}-{scheme}.png"), width)?;
+                }
             }
-        }
-        self.browser.set_view(scheme, WIDE)
-    }
-
-    fn save_screenshots(&mut self, directory: &Path, name: &str, width: u32) -> anyhow::Result<()> {
-        fs::create_dir_all(directory)
-            .with_context(|| format!("creating {}", directory.display()))?;
-        let mut top_of = |section: &str| -> anyhow::Result<f64> {
-            let title = format!("document.getElementById('{section}-title')");
-            let top = format!("{title}.getBoundingClientRect().top + scrollY - 16");
-            self.browser
-                .evaluate(&top)?
-                .as_f64()
-                .with_context(|| format!("the page has no {section}"))
-        };
-        let keys = top_of("keys")?;
-        let moves = top_of("moves")?;
-        let end = self
-            .browser
-            .evaluate("document.documentElement.scrollHeight")?
-            .as_f64()
-            .context("the page has no height")?;
-        for (part, top, bottom) in
-            [("overview", 0.0, keys), ("keys", keys, moves), ("shards", moves, end)]
-        {
-            let (file, picture) =
-                (format!("{part}-{name}.png"), self.browser.screenshot(width, top, bottom)?);
-            self.report.require(
-                picture.len() <= SCREENSHOT_BYTES_MAX,
-                format!("{file} has {} bytes", picture.len()),
-            );
-            fs::write(directory.join(&file), picture).with_context(|| format!("writing {file}"))?;
         }
         Ok(())
+    }
+
+    /// `side` is `Width` or `Height`.
+    fn require_no_overflow(
+        &mut self,
+        place: &str,
+        selector: &str,
+        side: &str,
+    ) -> anyhow::Result<()> {
+        let element = format!("document.querySelector('{selector}')");
+        let excess =
+            self.browser.evaluate(&format!("{element}.scroll{side} - {element}.client{side}"))?;
+        self.report
+            .require(excess == 0, format!("{place}: {selector} exceeds its {side} by {excess} px"));
+        Ok(())
+    }
+
+    fn save_screenshot(&mut self, directory: &Path, file: &str, width: u32) -> anyhow::Result<()> {
+        fs::create_dir_all(directory)
+            .with_context(|| format!("creating {}", directory.display()))?;
+        let bottom = "Math.min(document.documentElement.offsetHeight, 1100)";
+        let bottom = self.browser.evaluate(bottom)?.as_f64().context("the page has no height")?;
+        let picture = self.browser.screenshot(width, 0.0, bottom)?;
+        self.report.require(
+            picture.len() <= SCREENSHOT_BYTES_MAX,
+            format!("{file} has {} bytes", picture.len()),
+        );
+        fs::write(directory.join(file), picture).with_context(|| format!("writing {file}"))
     }
 }
 
