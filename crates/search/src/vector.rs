@@ -6,7 +6,7 @@ use crate::limits::DIMENSIONS_MAX;
 use bytes::Bytes;
 
 /// A sum has this many partial sums, on every processor. Otherwise ties would depend on the node.
-const LANES: usize = 8;
+const LANES: usize = 16;
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct VectorFormat {

@@ -14,9 +14,9 @@ const TABLE_BYTES_MAX: usize = 1 << 20;
 /// What an index takes of that, besides its name and its prefixes.
 const INDEX_BYTES: usize = 1 << 10;
 /// Reading a key costs as much as this many bytes of its value.
-const KEY_COST: u64 = 256;
+pub const KEY_COST: u64 = 256;
 /// Writers wait for an index whose lag [costs](MarkCount::cost) more.
-pub const LAG_COST_MAX: u64 = 8 << 20;
+pub const LAG_COST_MAX: u64 = 4 << 20;
 
 /// Random for each definition. So a shard cannot take it for another one with the same name.
 #[derive(
@@ -43,13 +43,15 @@ pub struct MarkCount {
     pub keys: u64,
     /// Of those keys and their values.
     pub bytes: u64,
+    /// The keys among them that have left the index.
+    pub removals: u64,
 }
 
 /// Says that a key was written.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Mark {
     pub name: Bytes,
-    /// Of the key and its new value.
+    /// Of the key and its new value. Zero if the key has left the index.
     pub bytes: u32,
 }
 
@@ -167,6 +169,7 @@ impl MarkCount {
     pub fn add(&mut self, mark: &Mark) {
         self.keys += 1;
         self.bytes += u64::from(mark.bytes);
+        self.removals += u64::from(mark.bytes == 0);
     }
 
     #[must_use]
@@ -174,6 +177,7 @@ impl MarkCount {
         MarkCount {
             keys: self.keys.saturating_sub(earlier.keys),
             bytes: self.bytes.saturating_sub(earlier.bytes),
+            removals: self.removals.saturating_sub(earlier.removals),
         }
     }
 
@@ -214,6 +218,13 @@ impl ShardIndex {
 
     pub fn is_dropped(&self) -> bool {
         matches!(self.state.progress.stage, IndexStage::Dropped { .. })
+    }
+
+    /// An estimate of the bytes in rows that the indexer will soon delete.
+    pub fn stale_bytes(&self) -> u64 {
+        let IndexCounts { listed, rejected, unlisted, bytes } = self.state.progress.counts;
+        let mean = bytes.div_ceil((listed + rejected + unlisted).max(1));
+        if self.is_dropped() { bytes } else { mean.saturating_mul(self.lag().removals).min(bytes) }
     }
 
     pub fn has_work(&self) -> bool {
@@ -281,6 +292,12 @@ impl Indexes {
     /// Of all their rows.
     pub fn bytes(&self) -> u64 {
         self.iter().map(|(_, index)| index.state.progress.counts.bytes).sum()
+    }
+
+    /// The sum of a number over the indexes of one database.
+    pub fn sum_in(&self, database: Space, number: impl Fn(&ShardIndex) -> u64) -> u64 {
+        let own = self.iter().filter(|(_, index)| index.scope.database == database);
+        own.map(|(_, index)| number(index)).sum()
     }
 
     pub fn insert(&mut self, number: u32, index: ShardIndex) {

@@ -19,6 +19,8 @@ use std::process::ExitCode;
 
 /// Above the limit of the server, which reports that limit.
 const FILE_BYTES_MAX: u64 = 128 << 10;
+/// `index list` names a rejected key of at most this many indexes.
+const EXAMPLES_MAX: usize = 5;
 
 #[derive(Args, Debug)]
 pub(crate) struct IndexArgs {
@@ -133,6 +135,9 @@ impl CreateArgs {
             Some(file) => read(file).with_context(|| format!("cannot read {}", file.display()))?,
             None => self.definition()?.to_string().into_bytes(),
         };
+        if let Some(prefix) = self.prefix.iter().find(|prefix| prefix.ends_with('*')) {
+            warn(&format!("a prefix is no pattern: {prefix:?} covers only keys with that star"));
+        }
         let request = self.index.request(Method::PUT, "").body(definition);
         let name = &self.index.index;
         match self.index.target.send_with_retries(&request).await?.status {
@@ -193,14 +198,28 @@ impl ListArgs {
         if self.json {
             return print_json(&serde_json::to_vec(&list)?);
         }
-        if list.indexes.iter().flat_map(|index| &index.status).any(|status| !status.counted) {
+        if !list.indexes.iter().all(|index| index.status.as_ref().is_some_and(|own| own.counted)) {
             warn(INCOMPLETE);
         }
         let names =
             ["INDEX", "TYPE", "PREFIXES", "DOCUMENTS", "REJECTED", "SIZE", "LAG", "BACKFILL"];
         let mut rows = vec![header(names)];
         rows.extend(list.indexes.iter().map(Listed::row));
-        print_text(&table(&rows))
+        print_text(&table(&rows))?;
+        let rejects = |index: &&Listed| index.status.as_ref().is_some_and(|own| own.rejected > 0);
+        for Listed { name, .. } in list.indexes.iter().filter(rejects).take(EXAMPLES_MAX) {
+            let path = format!("/v1/indexes/{}", encode_segment(name.as_bytes()));
+            let request = Request::new(Method::GET, path).in_database(database);
+            // The list is complete without the example.
+            let Ok(response) = self.target.send(&request).await else { continue };
+            let index: Value =
+                serde_json::from_slice(&response.body).context("invalid response")?;
+            let example = &index["rejected_example"];
+            if let (Some(key), Some(cause)) = (example["key"].as_str(), example["cause"].as_str()) {
+                warn(&format!("the index {name:?} rejects {key:?}: {}", cause.escape_debug()));
+            }
+        }
+        Ok(())
     }
 }
 

@@ -39,6 +39,47 @@ fn assert_has_index(redis: &mut Redis) {
     assert_eq!(redis.run("FT.SEARCH numbers @z<1 NOCONTENT"), found);
 }
 
+/// An index with each kind of field, over documents that fit it and one that does not.
+pub(super) fn fill_index(cluster: &mut TestCluster) {
+    let mut redis = start_with(cluster, current_binary());
+    redis.run(
+        "FT.CREATE all ON JSON PREFIX 1 d SCHEMA $.t AS t TAG $.n AS n NUMERIC $.w AS w TEXT \
+         $.v AS v VECTOR FLAT 6 TYPE FLOAT32 DIM 2 DISTANCE_METRIC L2",
+    );
+    for n in 0..200 {
+        redis.run(&format!(r#"JSON.SET d{n} $ {{"t":"t{n}","n":{n},"w":"w{n}","v":[{n},0]}}"#));
+    }
+    redis.run(r#"JSON.SET d-rejected $ {"n":"text"}"#);
+    await_rows(cluster);
+}
+
+fn await_rows(cluster: &TestCluster) {
+    cluster.wait_for("the rows of the index", || {
+        let index = &cluster.json("/v1/cluster/status")["indexes"][0];
+        let is_built = index["backfill_percent"] == 100 && index["lag"] == 0;
+        (is_built && index["documents"] == 200 && index["rejected"] == 1).then_some(())
+    });
+}
+
+#[test]
+fn recorded_index_rows_serve_searches() {
+    let mut cluster = TestCluster::unpack("level-6", "one-index-rows");
+    let mut redis = start_with(&mut cluster, current_binary());
+    let found = Value::Array(vec![Value::Integer(1), Value::bulk("d7")]);
+    for query in ["@t:{t7}", "@n==7", "w7"] {
+        assert_eq!(redis.run(&format!("FT.SEARCH all {query} NOCONTENT")), found, "{query}");
+    }
+    let metrics = cluster.request("GET /metrics", "", b"").body;
+    let metrics = String::from_utf8_lossy(&metrics);
+    let count = |line: &str| line.strip_prefix("flotilla_search_rows_read_total ")?.parse().ok();
+    let rows_read: u64 = metrics.lines().find_map(count).expect("the metric");
+    assert!((3..100).contains(&rows_read), "{rows_read}");
+    let nearest =
+        cluster.request("POST /v1/indexes/all/search", "", br#"{"vector":[7,1],"limit":1}"#);
+    assert!(String::from_utf8_lossy(&nearest.body).contains(r#""d7""#));
+    await_rows(&cluster);
+}
+
 /// The node, and the commands that copy its keys.
 fn start_recorded() -> (TestCluster, [String; 3]) {
     let mut recorded = TestCluster::unpack("level-6", "one-documents");

@@ -227,6 +227,38 @@ fn many_indexes_on_one_prefix_do_not_multiply_the_memory_of_an_entry() {
 }
 
 #[test]
+fn backfills_of_many_indexes_share_the_size_of_one_step() {
+    let mut shard = Shard::new(SCHEMA);
+    let text = Vec::from_iter((0..50).map(|n| format!("w{n}"))).join(" ");
+    shard.write((0..10).map(|n| store(&format!("d{n:0300}"), &format!(r#"{{"w":"{text}"}}"#))));
+    for id in 1..=40 {
+        shard.add_index(IndexId(id));
+    }
+    for _ in 0..100 {
+        let Some(step) = shard.next_step(Work::All) else { break };
+        assert!(step.bytes() < 2 << 20, "{}", step.bytes());
+        shard.take(step);
+    }
+    assert!(shard.state().indexes.iter().all(|(_, index)| !index.has_work()));
+}
+
+#[test]
+fn one_step_handles_all_marks_of_a_large_document() {
+    let mut shard = indexed([]);
+    for n in 0..5 {
+        shard.write([store("d1", &format!(r#"{{"n":{n},"pad":"{}"}}"#, "x".repeat(1_100_000)))]);
+    }
+    assert_eq!(shard.catch_up(Work::All), 1);
+}
+
+#[test]
+fn restore_drops_the_indexes_so_that_no_marks_pile_up() {
+    let mut shard = indexed([]);
+    shard.start_restore();
+    assert!(shard.state().restore.is_some() && shard.state().indexes.find(ID).is_none());
+}
+
+#[test]
 fn check_finds_each_lost_row_of_an_index() {
     let rows = indexed(numbered(10).take(1)).rows();
     let is_checked = |key: &[u8]| match key.get(GENERATION_PREFIX_BYTES..) {

@@ -3,7 +3,9 @@
 use bytes::Bytes;
 use flotilla_node::store_worker::ViewRows;
 use flotilla_protocol::databases::DatabaseStep;
+use flotilla_protocol::restore::{RestoreState, RestoreStep};
 use flotilla_protocol::transaction::ShardWrite;
+use flotilla_protocol::watch::Position;
 use flotilla_search::{
     Answer, Changes, Definition, Hit, Output, Scan, Search, Statistics, Step, Task, Work, audit,
     next_updates,
@@ -101,6 +103,14 @@ impl Shard {
 
     pub(super) fn take(&mut self, step: IndexStep) {
         self.apply(|batch| batch.push_step(&ShardWrite::Index(step)));
+    }
+
+    pub(super) fn start_restore(&mut self) {
+        let expected = Position::of(self.state().version);
+        let state = RestoreState { backup: 1, began: Timestamp(1), block: 0, point: None };
+        self.apply(|batch| {
+            batch.push_step(&ShardWrite::Restore(RestoreStep::Start { expected, state }))
+        });
     }
 
     pub(super) fn add_index(&mut self, id: IndexId) {

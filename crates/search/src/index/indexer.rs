@@ -15,8 +15,10 @@ use std::ops::ControlFlow;
 
 /// A step ends after reading and changing this much.
 const STEP_BYTES: usize = 1 << 20;
-/// The cost of a key or a changed row, besides its bytes.
-const ROW_BYTES: usize = 64;
+/// Backfills may exceed a step by this much, so that busy writers do not keep them from ending.
+const BACKFILL_RESERVE_BYTES: usize = STEP_BYTES / 2;
+/// The cost of a key or a changed row, besides its bytes. Other writes wait while a step is applied.
+const ROW_BYTES: usize = 256;
 /// The cost of an index, which keeps a step of many indexes short.
 const INDEX_BYTES: usize = 4 << 10;
 /// Marks and listed keys cost more when they are indexed than when they are read.
@@ -40,6 +42,8 @@ struct Indexer<'a, R> {
     /// The view has their old lists.
     updated: BTreeSet<Key>,
     bytes_left: usize,
+    /// All indexes of a step share it.
+    backfill_reserve: &'a mut usize,
 }
 
 /// The indexes that have waited longest come first. Empty if no progress is possible.
@@ -52,6 +56,7 @@ pub fn next_updates<R: Rows>(rows: &R, work: Work) -> Result<Vec<IndexUpdate>, R
     waiting.sort_by_key(|(_, index)| index.state.serial);
     let mut updates = Vec::new();
     let mut bytes_left = STEP_BYTES;
+    let mut backfill_reserve = BACKFILL_RESERVE_BYTES;
     for (number, index) in waiting {
         if bytes_left == 0 {
             break;
@@ -63,6 +68,7 @@ pub fn next_updates<R: Rows>(rows: &R, work: Work) -> Result<Vec<IndexUpdate>, R
             changes: Vec::new(),
             updated: BTreeSet::new(),
             bytes_left,
+            backfill_reserve: &mut backfill_reserve,
         };
         let progress = match indexer.run() {
             Ok(true) => Some(indexer.progress),
@@ -109,21 +115,18 @@ impl<R: Rows> Indexer<'_, R> {
             self.follow_removals(&schema)?;
         } else {
             self.follow_marks(&schema)?;
-            // Busy writers must not keep a backfill from ending.
-            self.bytes_left = self.bytes_left.max(self.backfill_bytes_min());
             self.backfill(&schema)?;
         }
         Ok(true)
-    }
-
-    fn backfill_bytes_min(&self) -> usize {
-        if self.rows.index.is_complete() { 0 } else { STEP_BYTES / 2 }
     }
 
     fn follow_marks(&mut self, schema: &Schema) -> Result<(), Stop<R::Error>> {
         for (mark, ends_row) in self.rows.marks_after(self.progress.done.keys, READ_BYTES_MAX)? {
             let key = self.rows.key(&mark.name)?;
             if !self.updated.contains(&key) {
+                if self.bytes_left == 0 {
+                    break;
+                }
                 let stored = self.find(schema, &key)?;
                 if !self.update_key(schema, key, stored)? {
                     break;
@@ -132,9 +135,6 @@ impl<R: Rows> Indexer<'_, R> {
             self.progress.done.add(&mark);
             if ends_row {
                 self.changes.push((IndexPart::marks_row(self.progress.done.keys), None));
-            }
-            if self.bytes_left == 0 {
-                break;
             }
         }
         Ok(())
@@ -149,7 +149,7 @@ impl<R: Rows> Indexer<'_, R> {
             if !self.updated.contains(&key) && self.find(schema, &key)?.is_none() {
                 self.update_key(schema, key, None)?;
             }
-            self.spend(ROW_BYTES + mark.bytes as usize);
+            self.spend(ROW_BYTES + mark.name.len() + mark.bytes as usize);
             self.progress.removals_done = position;
             if self.bytes_left == 0 {
                 break;
@@ -162,6 +162,9 @@ impl<R: Rows> Indexer<'_, R> {
         let IndexStage::Backfill { after, mut keys } = self.progress.stage.clone() else {
             return Ok(());
         };
+        if self.bytes_left < *self.backfill_reserve {
+            self.bytes_left = std::mem::take(self.backfill_reserve);
+        }
         let ranges = schema.ranges_after(self.rows.index.scope.database, after.as_ref());
         let listed = self.rows.rows.list(&ranges, schema.value_type, READ_BYTES_MAX);
         let Listing { rows, stopped_at } = listed.map_err(Stop::Rows)?;
@@ -231,6 +234,11 @@ impl<R: Rows> Indexer<'_, R> {
     fn replace_rows(&mut self, key: &[u8], new: Option<Terms>) -> Result<(), Stop<R::Error>> {
         let old_list = self.rows.list_of(key)?;
         let new_list = new.as_ref().map(Terms::list);
+        let is_same_list =
+            old_list.as_ref().map(|old| &old.0) == new_list.as_ref().map(|new| &new.0);
+        if is_same_list && !old_list.iter().flat_map(List::terms).any(terms::is_vector) {
+            return Ok(());
+        }
         let mut new = new.unwrap_or_default().0;
         for term in old_list.iter().flat_map(List::terms) {
             let row = terms::term_row(term, key);

@@ -55,6 +55,15 @@ impl Proposal {
         }
     }
 
+    /// How many of its parts may each be counted up to the limit.
+    fn alternatives(&self) -> u64 {
+        match self {
+            Proposal::Term(_) | Proposal::Range(_) => 1,
+            Proposal::Any(parts) => parts.iter().map(Proposal::alternatives).max().unwrap_or(1),
+            Proposal::All(parts) => parts.iter().map(Proposal::alternatives).sum(),
+        }
+    }
+
     fn rows(&self) -> Names {
         match self {
             Proposal::Term(term) => terms::rows_of(term),
@@ -75,15 +84,16 @@ impl Plan {
         let mut counter = Counter { index, rows_left: COUNTED_MAX };
         let mut limit = FIRST_LIMIT;
         while let Some(proposal) = proposal {
-            if let Some((choice, _)) = counter.cheapest(proposal, limit)? {
+            let share = counter.rows_left / proposal.alternatives();
+            if let Some((choice, _)) = counter.cheapest(proposal, limit.min(share))? {
                 return Ok(Some(Plan::of(index, &choice)));
             }
-            if limit == useful_max {
-                break;
-            }
             // The index is so large that even these many rows may be a small part of it.
-            if counter.rows_left == 0 && useful_max > COUNTED_MAX {
+            if limit > share && useful_max > COUNTED_MAX {
                 return Ok(Some(Plan::of(index, &proposal.first_choice())));
+            }
+            if limit > share || limit == useful_max {
+                break;
             }
             limit = (limit * LIMIT_GROWTH).min(useful_max);
         }

@@ -7,6 +7,7 @@ use flotilla_feed::{BackupFormat, Block, End, Sequel};
 use flotilla_node::GroupView;
 use flotilla_protocol::admin::AdminAction;
 use flotilla_protocol::counts::KeyCount;
+use flotilla_protocol::databases::Limit;
 use flotilla_protocol::request::{Reply, Request};
 use flotilla_protocol::search::SearchRead;
 use flotilla_protocol::transaction::ShardRead;
@@ -23,6 +24,7 @@ use flotilla_types::index::{IndexId, IndexStage, LAG_COST_MAX, ShardIndex};
 use flotilla_types::{
     Change, Edit, GroupId, Key, Lifetime, Mutation, Space, Tag, Timestamp, ValueType, Version,
 };
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 const JSON: Tag = Tag::of(ValueType::Json);
@@ -133,6 +135,42 @@ fn split_builds_its_rows_before_it_opens_and_a_drop_removes_all() {
     // Nobody tells the leaders.
     write(&mut world, Mutation::new(definition().key(), Change::Delete));
     run_until(&mut world, |world| leaders(world).iter().all(|(_, index)| index.is_none()));
+}
+
+#[test]
+fn split_to_a_node_without_indexes_builds_its_rows_without_a_search() {
+    let mut scenario = quiet(2, 1);
+    scenario.replicas = 1;
+    let mut world = start(scenario);
+    create_index(&mut world);
+    for number in 0..20 {
+        write(&mut world, store(document(number, 0)));
+    }
+    run_until(&mut world, |world| indexed_documents(world) == Some(20));
+    world.request_as_operator(AdminAction::Split { shard: 0, slot: Some(8_192) });
+    run_until(&mut world, |world| {
+        leaders(world).len() == 2 && indexed_documents(world) == Some(20)
+    });
+    let hosts = views(&world).into_iter().filter(|(_, view)| view.group != GroupId::CONTROL);
+    assert_eq!(BTreeSet::from_iter(hosts.map(|(host, _)| host)).len(), 2);
+}
+
+#[test]
+fn cache_whose_rows_outweigh_its_keys_evicts_only_its_surplus() {
+    let mut world = start(quiet(3, 1));
+    let limit = Some(Limit { bytes_max: Limit::BYTES_MIN, is_cache: true });
+    let database = Space::DEFAULT;
+    world.request_as_operator(AdminAction::SetLimit { database, limit, is_cache_allowed: true });
+    let numbers = Vec::from_iter((0..200).map(|n| n.to_string())).join(",");
+    for number in 0..400 {
+        let text = format!(r#"{{"n":[{numbers}]}}"#);
+        write(&mut world, store((document(number, 0).0, text.into())));
+    }
+    create_index(&mut world);
+    run_for(&mut world, seconds(10));
+    let index = leaders(&world).pop().and_then(|(_, index)| index).expect("an index");
+    let percent = 100 * index.state.progress.counts.bytes / Limit::BYTES_MIN;
+    assert!(!index.has_work() && (70..100).contains(&percent), "{index:?}");
 }
 
 #[test]

@@ -6,8 +6,7 @@ use bytes::Bytes;
 use flotilla_storage::store::StateStore;
 use flotilla_storage::store::layout::RowKind;
 use flotilla_types::index::{
-    IndexPart, IndexScope, IndexStage, IndexState, IndexStep, IndexUpdate, Mark, MarkCount,
-    ShardIndex,
+    IndexPart, IndexScope, IndexStage, IndexState, IndexStep, IndexUpdate, Mark, ShardIndex,
 };
 use flotilla_types::{Key, KeyHead, LogIndex, Space, Stored, ValueType, planted_bug};
 use std::sync::Arc;
@@ -17,6 +16,8 @@ const ROW_BYTES: usize = 8 << 10;
 /// The marks of one entry may exceed the size of its keys by this much. Hundreds of indexes on one
 /// prefix could otherwise fill the memory. Those beyond it are dropped, and then built again.
 const REPEATED_BYTES_MAX: usize = 8 << 20;
+/// A mark counts this much of the pages of a hash, because one read serves all its marks so far.
+const PAGE_BYTES_MAX: u64 = 32 << 10;
 /// The encoding of a mark, besides its name.
 const MARK_BYTES: usize = 8;
 
@@ -31,6 +32,11 @@ pub(super) struct Written {
 impl Written {
     fn is_in(&self, scope: &IndexScope) -> bool {
         self.types.contains(&Some(scope.value_type())) && scope.has_key(&self.key)
+    }
+
+    fn mark(&self, scope: &IndexScope) -> Mark {
+        let stays = self.types[1] == Some(scope.value_type());
+        Mark { name: self.key.to_bytes(), bytes: if stays { self.bytes } else { 0 } }
     }
 
     fn mark_bytes(&self) -> usize {
@@ -56,7 +62,10 @@ impl<S: StateStore> EntryApplier<'_, S> {
                 return;
             }
         });
-        let bytes = after.map_or(key.as_bytes().len() as u64, |new| new.usage(key));
+        let bytes = after.map_or(0, |new| {
+            let own_row = key.as_bytes().len() as u64 + u64::from(new.head.value_bytes);
+            new.usage(key).min(own_row + PAGE_BYTES_MAX)
+        });
         let bytes = bytes.try_into().unwrap_or(u32::MAX);
         self.written_keys.push(Written { key: key.clone(), types, bytes });
     }
@@ -76,16 +85,17 @@ impl<S: StateStore> EntryApplier<'_, S> {
             };
             room = rest;
             let mut index = index.clone();
-            self.append_marks(number, &own, &mut index.state.marked);
+            self.append_marks(number, &own, &mut index);
             self.put_index(number, index);
         }
     }
 
-    fn append_marks(&mut self, number: u32, written: &[&Written], end: &mut MarkCount) {
+    fn append_marks(&mut self, number: u32, written: &[&Written], index: &mut ShardIndex) {
+        let end = &mut index.state.marked;
         let mut marks = Vec::new();
         let mut row_bytes = 0;
         for (position, one) in written.iter().enumerate() {
-            let mark = Mark { name: one.key.to_bytes(), bytes: one.bytes };
+            let mark = one.mark(&index.scope);
             end.add(&mark);
             marks.push(mark);
             row_bytes += one.mark_bytes();
@@ -138,6 +148,13 @@ impl<S: StateStore> EntryApplier<'_, S> {
         self.put_index_row(number, &[IndexPart::Definition as u8], definition);
         let state = IndexState { serial, ..IndexState::default() };
         self.put_index(number, ShardIndex { scope: Arc::new(scope), state });
+    }
+
+    /// Nobody would follow their marks during a restore. A review adds them again after it.
+    pub(super) fn drop_all_indexes(&mut self) {
+        for (number, _) in self.loaded.state.indexes.clone().live() {
+            self.drop_index(number);
+        }
     }
 
     fn drop_index(&mut self, number: u32) {

@@ -24,6 +24,7 @@ impl<S: StateStore> EntryApplier<'_, S> {
             RestoreStep::Start { expected, state }
                 if is_free && expected == Position::of(self.loaded.state.version) =>
             {
+                self.drop_all_indexes();
                 Some(state)
             }
             RestoreStep::Cancel { expected } if closed == Some(expected) && expected.block == 0 => {

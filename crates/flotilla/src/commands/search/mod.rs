@@ -24,7 +24,8 @@ const COLUMNS_MAX: usize = 8;
 pub(crate) struct SearchArgs {
     #[command(flatten)]
     index: IndexTarget,
-    /// Words and conditions as for FT.SEARCH, such as 'fold @price<1000' [default: all keys].
+    /// Words and conditions as for FT.SEARCH, such as 'fold @price<1000'. 'a b' needs both
+    /// words, 'a | b' one of them, and '-a' excludes one [default: all keys].
     #[arg(allow_hyphen_values = true, value_parser = parse_query)]
     query: Option<String>,
     /// Print at most this many results.

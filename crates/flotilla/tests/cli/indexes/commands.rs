@@ -118,6 +118,7 @@ fn index_commands_create_list_and_drop() {
         ("index create new --prefix p about", 2, "NAME=TYPE"),
         ("index create new --prefix p a=tag a=text", 2, "repeated field"),
         ("index create new --prefix p a=number", 2, "unknown type"),
+        ("index create new --prefix p a.b=tag", 2, "needs a path, such as $.a.b"),
         ("index create new --file absent.json", 1, "cannot read absent.json"),
         ("index drop bikes --db 1", 1, "no index"),
         ("search cars", 1, "no index"),
@@ -130,6 +131,10 @@ fn index_commands_create_list_and_drop() {
         assert_eq!((code, &*out), (expected_code, ""), "{line}: {error}");
         assert!(error.contains(expected), "{line}: {error}");
     }
+    store(&cluster, "bike:9", r#"{"price":"low"}"#);
+    cluster.wait_for("the name of a rejected key", || {
+        cluster.run(&words("index list")).2.contains("rejects \"bike:").then_some(())
+    });
     assert_eq!(cluster.succeed(&words("index drop bikes")), "dropped the index bikes\n");
     assert_eq!(list().to_string(), r#"{"indexes":[]}"#);
 }

@@ -82,6 +82,12 @@ fn record_documents() {
         cluster.kill_all();
         cluster
     });
+    record("level-6", "one-index-rows", || {
+        let mut cluster = TestCluster::new(1);
+        documents::fill_index(&mut cluster);
+        cluster.stop_all();
+        cluster
+    });
 }
 
 fn record_release(release: &str) {

@@ -125,6 +125,9 @@ fn words_of_field(name: &str, field: Value, key_type: KeyType) -> Result<Vec<Str
         _ => return Err(r#"expected a type such as "tag", or an object with one"#.to_owned()),
     };
     let kind = std::mem::take(&mut options.kind).to_ascii_lowercase();
+    if options.path.is_none() && key_type == KeyType::Json && name.contains('.') {
+        return Err(format!("a name with a dot needs a path, such as $.{name}"));
+    }
     let path = options.path.take().unwrap_or_else(|| default_path(name, key_type));
     let mut words = vec![path, "AS".to_owned(), name.to_owned(), kind.to_ascii_uppercase()];
     let mut flags = vec![("INDEXMISSING", options.index_missing.take())];

@@ -117,7 +117,13 @@ impl View<'_> {
             return Vec::new();
         }
         let counted = slots.iter().all(is_counted);
-        let indexes = reports.iter().map(|(_, report)| &report.indexes);
+        // The report of a replaced leader would count its shards twice.
+        let leader_of = |group| observed.groups.get(group).map(|one| one.leader);
+        let current = reports.iter().filter(|(node, report)| {
+            let mut shards = report.groups.keys().filter(|group| **group != GroupId::CONTROL);
+            shards.all(|group| leader_of(group).is_none_or(|leader| leader == *node))
+        });
+        let indexes = current.map(|(_, report)| &report.indexes);
         IndexStatus::of_reports(indexes, slots.shard_count().into(), counted)
     }
 

@@ -3,7 +3,9 @@
 use super::brake::{Brake, Rate};
 use super::victims::{SAMPLE_FACTOR, Victims};
 use crate::turn::Context;
-use flotilla_protocol::databases::{Allowance, Candidate, DatabaseUsage, Limit, WaitCause};
+use flotilla_protocol::databases::{
+    Allowance, Candidate, DatabaseUsage, Limit, WaitCause, portion,
+};
 use flotilla_protocol::request::{Failure, FailureReason, Request};
 use flotilla_protocol::terms::Relief;
 use flotilla_state_machine::read::databases::CandidateSearch;
@@ -41,6 +43,8 @@ pub(crate) struct Limiter {
     kept: (u64, Instant),
     /// As of the last applied entry.
     pub(super) usage: DatabaseUsage,
+    /// The part of its bytes that is not in index rows.
+    pub(super) bytes_of_keys: u64,
     /// The admitted bytes, by the entry that probably has them.
     unapplied: VecDeque<(LogIndex, u64)>,
     /// The size of the whole database, on which the allowance is based.
@@ -82,6 +86,7 @@ impl Limiter {
             factor: LimitFactor::ONE,
             kept: (0, now),
             usage: DatabaseUsage { bytes, ..DatabaseUsage::default() },
+            bytes_of_keys: bytes,
             unapplied: VecDeque::new(),
             total_bytes: bytes,
             brake: Brake::default(),
@@ -247,14 +252,15 @@ impl Limiter {
         request.mutations().map(bytes_of).sum()
     }
 
-    /// The bytes to evict now.
+    /// The bytes of keys and values to evict now.
     fn surplus(&self) -> u64 {
         let allowed = self.allowance.bytes;
         if !self.limit.is_cache || !self.is_full() || self.usage.bytes <= allowed {
             return 0;
         }
         let advance_max = self.factor.times(ADVANCE_BYTES_MAX) as u64;
-        self.usage.bytes - allowed + (allowed / ADVANCE_PART).min(advance_max)
+        let bytes = self.usage.bytes - allowed + (allowed / ADVANCE_PART).min(advance_max);
+        portion(bytes, self.bytes_of_keys, self.usage.bytes).max(1)
     }
 
     pub(super) fn next_search(&self) -> Option<CandidateSearch> {

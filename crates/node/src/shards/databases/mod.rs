@@ -233,6 +233,7 @@ impl Shards {
         for limiter in &mut limiters {
             let usage = replica.usage_of(limiter.database);
             limiter.note_slots(replica.ownership().slots, usage.bytes, cx.now.instant);
+            limiter.bytes_of_keys = replica.without_index_rows(limiter.database, usage.bytes);
             has_room |= limiter.note_applied(usage, replica.applied().index());
             let chore = Chore::Evict(limiter.database);
             if !is_stuck

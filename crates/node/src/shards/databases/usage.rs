@@ -10,6 +10,7 @@ use flotilla_protocol::databases::{
     DatabaseStatus, DatabaseUsage, ShardUsage, Tally, Total, UsageReport, WaitCause, portion,
 };
 use flotilla_protocol::message::PeerMessage;
+use flotilla_types::index::ShardIndex;
 use flotilla_types::{Feature, Space};
 use std::time::Duration;
 
@@ -25,6 +26,20 @@ impl Replica {
             .unwrap_or_else(|| Tally::beginning_with(self.applied().database_keys()))
     }
 
+    /// Without the index rows of deleted keys, or a cache would evict until they are gone.
+    fn lasting_bytes(&self, database: Space) -> u64 {
+        let counted = self.applied().tally().filter(|tally| tally.is_counted);
+        let stale = self.indexes().sum_in(database, ShardIndex::stale_bytes);
+        counted.map_or(0, |tally| tally.bytes[database.index()].saturating_sub(stale))
+    }
+
+    /// The part of these bytes that is in keys and values. The index rows go with their keys.
+    pub(super) fn without_index_rows(&self, database: Space, bytes: u64) -> u64 {
+        let lasting = |index: &ShardIndex| index.state.progress.counts.bytes - index.stale_bytes();
+        let all = self.lasting_bytes(database).max(1);
+        portion(bytes, all.saturating_sub(self.indexes().sum_in(database, lasting)), all)
+    }
+
     /// During a migration, foreign keys are taken to have the mean size.
     pub(super) fn usage_of(&self, database: Space) -> DatabaseUsage {
         let at = database.index();
@@ -38,8 +53,7 @@ impl Replica {
             .map(|limiter| limiter.usage);
         DatabaseUsage {
             keys,
-            bytes: counted
-                .map_or(0, |tally| portion(tally.bytes[at], keys, size.by_database()[at])),
+            bytes: portion(self.lasting_bytes(database), keys, size.by_database()[at]),
             evicted_keys: counted.map_or(0, |tally| tally.evicted_keys[at]),
             ..recent.unwrap_or_default()
         }

@@ -18,14 +18,16 @@ use crate::shards::replica::Replica;
 use crate::shards::replica::waiting::Wake;
 use crate::turn::effect::{IndexJob, RangeJob, ReplyTo, StoreJob, Waiter};
 use crate::turn::{Context, FollowUp, Turn};
-use flotilla_protocol::migration::Phase;
+use flotilla_protocol::migration::{PageRequest, Phase};
 use flotilla_protocol::request::{Reply, Request};
-use flotilla_protocol::transaction::{ShardReply, ShardWrite};
+use flotilla_protocol::search::SearchRead;
+use flotilla_protocol::transaction::{ShardRead, ShardReply, ShardWrite};
 use flotilla_protocol::watch::Listed;
 use flotilla_search::Work;
 use flotilla_state_machine::ShardView;
 use flotilla_types::index::{IndexId, IndexStep, ShardIndex};
 use flotilla_types::{ColdSort, Feature, GroupId, Instant, Slots};
+use pace::Review;
 use review::Reviews;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -70,6 +72,17 @@ fn propose(group: GroupId, step: IndexStep, until: Instant, turn: &mut Turn) -> 
     send(Request::WriteShard(group, Arc::new(ShardWrite::Index(step))), until, turn)
 }
 
+/// Tells the target of a migration that there are indexes, because its node may have none yet.
+pub(crate) fn announce_indexes(page: &PageRequest, cx: &Context, turn: &mut Turn) {
+    if let Phase::Receiving(migration, copied) = &page.phase
+        && copied.listed != Listed::All
+    {
+        let review = Arc::new(ShardRead::Search(SearchRead::Review));
+        let request = Request::ReadShard(migration.target.group(), review);
+        send(request, cx.now.instant + STEP_TIME_MAX, turn);
+    }
+}
+
 impl Replica {
     /// Whether it leads, and may change its indexes.
     fn may_index(&self, cx: &Context) -> bool {
@@ -108,7 +121,11 @@ impl Shards {
         self.indexing.is_active = self.replicas.values().any(|one| !one.indexes().is_empty());
     }
 
-    pub(super) fn review_indexes_soon(&mut self) {
+    pub(super) fn review_indexes_soon(&mut self, group: GroupId) {
+        let leader = self.replicas.get_mut(&group).and_then(|replica| replica.leader.as_mut());
+        if let Some(leader) = leader.filter(|leader| leader.indexer.review == Review::Needless) {
+            leader.indexer.review = Review::Due;
+        }
         self.indexing.reviews.request();
     }
 
@@ -231,11 +248,11 @@ impl Shards {
     ) {
         let now = cx.now.instant;
         let Some(replica) = self.replicas.get_mut(&group) else { return };
-        let lag_cost = pace::highest_lag(replica.indexes());
+        let indexes = replica.indexes().clone();
         let Some(leader) = &mut replica.leader else { return };
         match applied {
             Some(Step { work: Work::All, lag_cost: removed, .. }) => {
-                leader.indexer.note_progress(removed, lag_cost, now)
+                leader.indexer.note_progress(removed, &indexes, now)
             }
             Some(_) => leader.indexer.note_partial_progress(now),
             None => leader.indexer.note_stalled(now),
@@ -244,7 +261,9 @@ impl Shards {
             replica.wake(Wake::Credit, &mut self.scans, cx, turn);
             self.replicas.mark_dirty(group);
         }
-        let is_urgent = |one: &ShardIndex| !one.is_complete() || one.lag().cost() > URGENT_LAG_COST;
+        let is_urgent = |one: &ShardIndex| {
+            !one.is_dropped() && (!one.is_complete() || one.lag().cost() > URGENT_LAG_COST)
+        };
         self.begin_index_steps(is_urgent, cx, turn);
     }
 }

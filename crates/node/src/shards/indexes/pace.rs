@@ -2,8 +2,9 @@
 
 use crate::shards::replica::Replica;
 use flotilla_protocol::request::Request;
-use flotilla_types::index::{IndexStage, IndexUpdate, Indexes, LAG_COST_MAX};
+use flotilla_types::index::{IndexStage, IndexUpdate, Indexes, KEY_COST, LAG_COST_MAX};
 use flotilla_types::{Change, Edit, Instant, Mutation};
+use std::mem;
 use std::time::Duration;
 
 /// After a step that has failed, or found nothing that it may do.
@@ -20,6 +21,8 @@ pub(crate) struct Indexer {
     pub(super) review: Review,
     next_at: Instant,
     lag_max: Option<u64>,
+    /// As of the last step.
+    marked_removals: u64,
     /// The least work that was left before the opening of new slots, and since when.
     least_backlog: Option<(Backlog, Instant)>,
 }
@@ -54,10 +57,16 @@ impl Indexer {
         self.next_at
     }
 
-    /// A backlog from earlier does not stop the writers: they get half of what the indexer removes.
-    pub(super) fn note_progress(&mut self, removed_cost: u64, lag_cost: u64, now: Instant) {
-        let above_lag = lag_cost + LAG_COST_MAX / 2;
-        let lowered = self.lag_max.map_or(above_lag, |max| max.saturating_sub(removed_cost / 2));
+    /// A backlog does not stop the writers: they get half of what the indexer removes.
+    /// Nothing slows deletes and expiry, so their marks raise the limit.
+    pub(super) fn note_progress(&mut self, removed_cost: u64, indexes: &Indexes, now: Instant) {
+        let removals = indexes.live().map(|(_, index)| index.state.marked.removals).sum::<u64>();
+        let new_removals =
+            removals.saturating_sub(mem::replace(&mut self.marked_removals, removals));
+        let above_lag = highest_lag(indexes) + LAG_COST_MAX / 2;
+        let lowered = self.lag_max.map_or(above_lag, |max| {
+            (max + new_removals * KEY_COST).saturating_sub(removed_cost / 2)
+        });
         self.lag_max = Some(lowered.min(above_lag).max(LAG_COST_MAX));
         self.next_at = now;
     }
@@ -86,7 +95,7 @@ pub(crate) fn adds_to_lag(request: &Request, indexes: &Indexes, cost_max: u64) -
         .any(|(_, index)| request.has_mutation(|one| stores(one) && index.scope.has_key(&one.key)))
 }
 
-pub(super) fn highest_lag(indexes: &Indexes) -> u64 {
+fn highest_lag(indexes: &Indexes) -> u64 {
     indexes.live().map(|(_, index)| index.lag().cost()).max().unwrap_or(0)
 }
 
@@ -141,6 +150,10 @@ mod tests {
     use std::sync::Arc;
 
     fn lagging_by(bytes: u64) -> Indexes {
+        with_marks(MarkCount { bytes, ..MarkCount::default() }, MarkCount::default())
+    }
+
+    fn with_marks(marked: MarkCount, done: MarkCount) -> Indexes {
         let scope = IndexScope {
             id: IndexId(1),
             term_rules: 1,
@@ -149,7 +162,8 @@ mod tests {
             has_documents: true,
             prefixes: vec!["doc:".into()],
         };
-        let mut state = IndexState { marked: MarkCount { keys: 0, bytes }, ..Default::default() };
+        let mut state = IndexState { marked, ..Default::default() };
+        state.progress.done = done;
         state.progress.stage = IndexStage::Complete;
         let mut indexes = Indexes::default();
         indexes.insert(1, ShardIndex { scope: Arc::new(scope), state });
@@ -175,7 +189,7 @@ mod tests {
         let mut lag = 100 * LAG_COST_MAX;
         for _ in 0..2_000 {
             lag -= STEP;
-            indexer.note_progress(STEP, lag, Instant::ZERO);
+            indexer.note_progress(STEP, &lagging_by(lag), Instant::ZERO);
             let room = indexer.lag_max().unwrap() - lag;
             assert!(room >= STEP / 2);
             lag += room;
@@ -183,6 +197,18 @@ mod tests {
         assert_eq!(lag, LAG_COST_MAX);
         indexer.note_stalled(Instant::ZERO);
         assert_eq!(indexer.lag_max(), None);
+    }
+
+    #[test]
+    fn writers_continue_while_many_keys_expire() {
+        let removals = |keys| MarkCount { keys, bytes: 0, removals: keys };
+        let mut indexer = Indexer::default();
+        indexer.note_progress(0, &lagging_by(0), Instant::ZERO);
+        for step in 1..100 {
+            let indexes = with_marks(removals(50_000 * step.min(20)), removals(2_000 * step));
+            indexer.note_progress(2_000 * KEY_COST, &indexes, Instant::ZERO);
+            assert!(indexer.lag_max().unwrap() > highest_lag(&indexes), "{step}");
+        }
     }
 
     #[test]

@@ -129,7 +129,12 @@ impl Serving<'_> {
                 now: self.time(cx),
             }),
             Query::Rows(job) => turn.effects.store.push(StoreJob::ReadPage { to, replica, job }),
-            Query::MigrationPage(request) => self.read_page(to, &request, cx, turn),
+            Query::MigrationPage(request) => {
+                if !self.indexes.is_empty() {
+                    crate::shards::indexes::announce_indexes(&request, cx, turn);
+                }
+                self.read_page(to, &request, cx, turn)
+            }
             Query::SearchRound(read) => self.run_search_round(waiter, read, cx, turn),
             Query::State => turn.answer(to, Reply::Shard(ShardReply::State(self.state(locks)))),
             Query::Count | Query::Counts if self.ownership.is_recovered => {

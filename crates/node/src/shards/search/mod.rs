@@ -74,7 +74,7 @@ impl Shards {
         };
         match read {
             SearchRead::Review => {
-                self.review_indexes_soon();
+                self.review_indexes_soon(group);
                 Next::Reply(SearchReply::Closed)
             }
             SearchRead::Open { scope, hold: Some(id), .. } => {
