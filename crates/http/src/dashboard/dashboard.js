@@ -28,6 +28,7 @@ const state = {
   clockOffsetMs: 0, // how far the node's clock is ahead of the browser's
   failures: 0,
   fullDatabases: [], // the numbers of those at their quota
+  databaseKeys: null, // the sum of the keys of all databases, from the metrics
   sentinel: null, // the address of this node's Sentinel
   calls: null, // the counters of the executor, with their time
   shard: 0, // id of the selected shard
@@ -243,6 +244,7 @@ function showCluster() {
   showOwnView();
   showHealth(cluster.health_report ?? cluster.health);
   showOverview();
+  showTtl();
   showIndexStatus();
   showShards();
   draw("moves", [cluster.moves, cluster.migrations, cluster.rebalancing], drawMoves);
@@ -256,7 +258,7 @@ function showOwnView() {
   if (!cluster.authoritative) {
     note.textContent =
       `${cluster.seen_by} cannot reach the leader of the control group. This is its local view. ` +
-      "It has no bytes of other nodes, and no scrubs and moves of shards with other leaders.";
+      "Other nodes' sizes, scrubs and moves are unknown.";
   }
 }
 
@@ -439,14 +441,23 @@ function bytesOfHex(hex) {
 
 const bytesOfBase64 = (text) => Uint8Array.from(atob(text), (character) => character.charCodeAt(0));
 
+const base64Of = (bytes) => btoa(Array.from(bytes, (byte) => String.fromCharCode(byte)).join(""));
+
 const bytesOf = (item, name) => (item[name] === undefined ? bytesOfBase64(item[`${name}_b64`]) : encoder.encode(item[name]));
 
-/** An input field for bytes, as text or hex. */
+/** An input field for bytes, as text or hex. Any other format is edited as text. */
 class BytesField {
   constructor(id) {
     this.input = byId(id);
     this.form = byId(`${id}-form-of`);
+    this.isHex = this.form.value === "hex";
     this.form.addEventListener("change", () => this.rewrite());
+  }
+
+  /** Selects a format without converting the content. */
+  set format(format) {
+    this.form.value = format;
+    this.isHex = format === "hex";
   }
 
   get bytes() {
@@ -457,21 +468,23 @@ class BytesField {
   set bytes(bytes) {
     const text = textOf(bytes);
     this.input.value = text ?? "";
-    this.form.value = text !== null && this.input.value === text ? "text" : "hex";
+    this.format = text !== null && this.input.value === text ? "text" : "hex";
     if (this.form.value === "hex") this.input.value = hexOf(bytes);
   }
 
   /** Converts the content after a change of the format. */
   rewrite() {
-    if (this.form.value === "hex") {
-      this.input.value = hexOf(encoder.encode(this.input.value));
-      return;
-    }
+    const format = this.form.value;
     try {
-      this.bytes = bytesOfHex(this.input.value);
-      if (this.form.value === "hex") throw new Failure("these bytes cannot be edited as text");
+      if (format === "hex") {
+        this.input.value = hexOf(encoder.encode(this.input.value));
+      } else if (this.isHex) {
+        this.bytes = bytesOfHex(this.input.value);
+        if (this.isHex) throw new Failure("these bytes cannot be edited as text");
+      }
+      this.format = format;
     } catch (failure) {
-      this.form.value = "hex";
+      this.format = "hex";
       showKeyResult(failure.message, "bad");
     }
   }
@@ -488,7 +501,9 @@ function formatValue(bytes, lengthMax = 200) {
 
 const formatByte = (byte) => (byte > 31 && byte < 127 && byte !== 92 ? String.fromCharCode(byte) : `\\x${byte.toString(16).padStart(2, "0")}`);
 
-const escapedCharacter = (character) => `\\u{${character.codePointAt(0).toString(16)}}`;
+const SHORT_ESCAPES = { "\n": "\\n", "\r": "\\r", "\t": "\\t" };
+
+const escapedCharacter = (character) => SHORT_ESCAPES[character] ?? `\\u{${character.codePointAt(0).toString(16)}}`;
 
 // ---------------------------------------------------------------- view: overview
 
@@ -520,8 +535,10 @@ const COUNTS_POLL_MS = 3000;
 /** Updates the counts of the cluster. Returns the time until the next update. */
 async function pollCounts() {
   // `pollCluster` reports failures, and asks for a token.
-  if (state.here === null || state.failures > 0) return POLL_MS;
+  if (state.calls === null || state.failures > 0) return POLL_MS;
   const { counts } = await requestJson("v1/stats?counts=true").catch(() => ({ counts: {} }));
+  // Only readers of all keys get this count, but every user sees those of the databases on the same page.
+  counts.keys ??= state.databaseKeys;
   const figure = ([name, label]) => tile(label, known(counts[name], formatNumber));
   draw("counts", counts, () => Object.entries(COUNT_LABELS).map(figure));
   return COUNTS_POLL_MS;
@@ -559,7 +576,7 @@ function totalRow(nodes) {
   return make("tr", { class: "total" }, make("th", { scope: "row" }, "all"), make("td"),
     ...["reads", "writes", "errors"].map((field) => cell(formatRate(sum(all(field))))),
     cell(worst(all("p99_us"), Math.max, formatLatency)), cell(formatBytes(sum(all("memory_bytes")))),
-    cell(worst(all("disk_free_bytes"), Math.min, formatBytes)), cell(formatBytes(sum(nodes.map((node) => node.bytes)))),
+    cell(worst(all("disk_free_bytes"), Math.min, (bytes) => `lowest ${formatBytes(bytes)}`)), cell(formatBytes(sum(nodes.map((node) => node.bytes)))),
     cell(sum(nodes.map((node) => node.replicas))), cell(sum(nodes.map((node) => node.leaders))), make("td"), make("td"));
 }
 
@@ -585,6 +602,7 @@ function showDatabases(text) {
     return make("div", null, make("dt", null, make("a", { href: `#data?db=${db}`, "data-name": db }, label)), make("dd", style, size));
   };
   const entries = Object.entries(databases);
+  state.databaseKeys = entries.length > 0 ? sum(entries.map(([, one]) => one.keys)) : null;
   const isAtQuota = ([, one]) => !one.is_cache && one.max_bytes > 0 && one.bytes >= one.max_bytes;
   state.fullDatabases = entries.filter(isAtQuota).map(([db]) => db);
   const none = make("div", null, make("dt", null, "with keys or a limit"), make("dd", null, "–"));
@@ -698,6 +716,21 @@ function pathByte(byte) {
 
 const versionOf = (response) => (response.headers.get("etag") ?? "").replaceAll('"', "");
 
+/** The Unix time in ms at which the key of a response expires, or null. */
+const expiryOf = (response) => Number(response.headers.get("flotilla-expires-at-ms")) || null;
+
+/** The expiry of the key in the form. */
+let shownExpiry = null;
+
+function showTtl(expiry = shownExpiry) {
+  shownExpiry = expiry;
+  byId("key-ttl").hidden = expiry === null;
+  if (expiry === null) return;
+  const time = new Date(expiry).toLocaleString();
+  const text = expiry > nodeTime() ? `TTL ${formatTtl(expiry)}, until ${time}` : `TTL ended at ${time}`;
+  draw("key-ttl", text, () => [text]);
+}
+
 /** The last key that was read or written, with its version; null if it did not exist. */
 let lastKey = { path: null, version: null };
 
@@ -719,6 +752,7 @@ async function getKey() {
   const isLast = keyTurn();
   lastKey = { path, version: null };
   openedKey = key;
+  showTtl(null);
   keepDataAddress();
   try {
     const { response, note } = await readKey(`${path}&limit=${COLLECTION_ITEMS_SHOWN}`);
@@ -728,7 +762,8 @@ async function getKey() {
     const type = response.headers.get("flotilla-type");
     const summary = isCollection(type) ? showCollection(JSON.parse(textOf(body))) : showValue(body, type === "json");
     // A collection gets no version, so a later Put asks before it replaces the collection.
-    lastKey = isCollection(type) ? { path: null, version: null } : { path, version: versionOf(response), isDocument: type === "json" };
+    lastKey = isCollection(type) ? { path: null, version: null } : { path, version: versionOf(response) };
+    showTtl(expiryOf(response));
     showKeyResult(`${formatValue(key)}: version ${versionOf(response)}, ${summary}${note}`, note ? "warn" : "good");
   } catch (failure) {
     if (!isLast()) return;
@@ -750,6 +785,7 @@ function showValue(value, isDocument) {
   if (isDocument) {
     const tokens = jsonTokens(textOf(value));
     if (tokens.length <= DOCUMENT_TOKENS_SHOWN) fields.value.bytes = encoder.encode(indentJson(tokens).join(""));
+    fields.value.format = "json";
     showForm("json", documentForm(tokens));
   }
   return textOf(value) === null ? `${size}, not UTF-8` : size;
@@ -782,22 +818,57 @@ function showEditor() {
 
 function closeKey() {
   openedKey = null;
+  showTtl(null);
   showEditor();
 }
 
-/** Writes the value. If the key has changed since it was shown, the user must confirm. */
+/** The current expiry of a key, which may have changed since it was shown. Null if it has none, or the user may not read it. */
+async function readExpiry(path) {
+  try {
+    const response = await request(`${path}&limit=1&timeout=${serverTimeout()}`);
+    await response.body?.cancel();
+    return expiryOf(response);
+  } catch (failure) {
+    if (failure.status === 404 || failure.status === 403) return null;
+    throw failure;
+  }
+}
+
+/** Writes a value if the key has `version`. Returns the `status` and the new `version`, or `expired`. */
+async function writeValue({ key, path, db, body, isDocument }, version, expiry) {
+  if (expiry === null) {
+    const response = await request(isDocument ? `${path}&type=json` : path, { method: "PUT", body, headers: unchanged(version) });
+    return { status: response.status, version: versionOf(response) };
+  }
+  // Only a batch takes the time of the expiry. A TTL would move it with each write.
+  const value = isDocument ? { type: "json", value: textOf(body) } : { value_b64: base64Of(body) };
+  const put = { key_b64: base64Of(key), ...value, if_version: Number(version), expires_at_ms: expiry };
+  const response = await request(`v1/batch?db=${db}`, { method: "POST", body: JSON.stringify({ ops: [{ put }] }) }).catch((failure) => {
+    throw new Failure(failure.message.replace("ops[0]: ", ""), failure.status);
+  });
+  const [result] = (await response.json()).results;
+  const current = String(result.version || "");
+  if (result.status >= 400) throw new Failure(result.detail, result.status, current);
+  return { ...result, version: current };
+}
+
+/** Writes the value, and keeps the expiry of the key. If the key has changed since it was shown, the user must confirm. */
 async function putKey() {
   const key = fields.key.bytes;
   const path = keyPath(key);
-  const body = fields.value.bytes;
+  const isDocument = fields.value.form.value === "json";
+  const write = { key, path, db: byId("database").value, body: fields.value.bytes, isDocument };
   let wasShown = lastKey.path === path;
   let version = wasShown ? lastKey.version : null;
-  const isDocument = wasShown && lastKey.isDocument;
   for (;;) {
+    const expiry = version === null ? null : await readExpiry(path);
     try {
-      const response = await request(isDocument ? `${path}&type=json` : path, { method: "PUT", body, headers: unchanged(version) });
-      lastKey = { path, version: versionOf(response), isDocument };
-      showKeyResult(`${formatValue(key)}: ${response.status === 201 ? "created" : "replaced"}, version ${lastKey.version}`, "good");
+      const result = await writeValue(write, version, expiry);
+      lastKey = { path, version: result.version || null };
+      const action = `${result.status === 201 ? "created as" : "replaced with"} a ${isDocument ? "document" : "string"}`;
+      const outcome = `${action}, version ${result.version}, ${expiry === null ? "no TTL" : "TTL kept"}`;
+      showKeyResult(`${formatValue(key)}: ${result.expired ? "it has expired" : outcome}`, result.expired ? "warn" : "good");
+      showTtl(expiry);
       openedKey = key;
       reloadList();
       return;
@@ -805,7 +876,7 @@ async function putKey() {
       if (failure.status !== 412) throw failure;
       version = failure.version || null;
     }
-    const change = version === null ? "it was deleted" : `it now has version ${version}`;
+    const change = version === null ? "it has expired or was deleted" : `it now has version ${version}`;
     const question = wasShown ? `${formatValue(key)} has changed: ${change}.` : `${formatValue(key)} exists already, with version ${version}.`;
     if (!(await confirmed(`${question} Write your value anyway?`, "Overwrite"))) {
       throw new Failure(`${question} Your value was not written. Copy it if you need it, then press Get to see the current one.`);
@@ -957,6 +1028,7 @@ const reloadList = () => (search ? searchPage(search) : listPage(scan.cursors));
 async function showPage(load) {
   const isLast = listTurn();
   keepDataAddress();
+  markActiveIndex();
   showMessage("scan-result", "loading …");
   byId("page-back").disabled = byId("page-next").disabled = true;
   const advice = () => (state.cluster?.authoritative === false ? ". Lists and searches need a quorum, but Get can read a single key." : "");
@@ -992,14 +1064,16 @@ function listPage(cursors) {
 
 const binaryTag = (bytes) => (textOf(bytes) === null ? make("span", { class: "tag" }, "not UTF-8") : null);
 
-function keyCell(key) {
+function keyLink(key) {
   const button = make("button", { type: "button", class: "link" }, formatValue(key));
   button.addEventListener("click", () => {
     openKey(key);
     byId("key-form").scrollIntoView({ block: "nearest" });
   });
-  return make("td", null, button, binaryTag(key));
+  return button;
 }
+
+const keyCell = (key) => make("td", null, keyLink(key), binaryTag(key));
 
 function itemRow(item) {
   const valueCell = (value) =>
@@ -1046,6 +1120,39 @@ async function loadIndexes() {
   showMessage("index-result", indexes.length === 0 ? "This database has no index. FT.CREATE or PUT /v1/indexes/NAME creates one." : "");
   showIndexes(indexes);
   showIndexStatus();
+  markActiveIndex();
+}
+
+/** Marks the index of the search, and scrolls it into view unless the user is in the form of an index. */
+function markActiveIndex() {
+  const list = byId("indexes");
+  for (const form of list.children) form.setAttribute("aria-current", form.dataset.name === search?.index);
+  const active = list.querySelector('[aria-current="true"]');
+  if (active && !list.contains(document.activeElement)) {
+    const [inner, outer] = [active.getBoundingClientRect(), list.getBoundingClientRect()];
+    if (inner.top < outer.top || inner.bottom > outer.bottom) list.scrollTop += inner.top - outer.top;
+  }
+  showMoreIndexes();
+}
+
+/** So much of an index can be cut off without hiding its text. */
+const INDEX_PADDING_PX = 10;
+
+/** Counts the indexes that are not fully in view, because many browsers hide scroll bars. */
+function showMoreIndexes() {
+  const list = byId("indexes");
+  const outer = list.getBoundingClientRect();
+  const boxes = [...list.children].map((form) => form.getBoundingClientRect());
+  const above = boxes.filter(({ top }) => top < outer.top - INDEX_PADDING_PX).length;
+  const below = boxes.filter(({ bottom }) => bottom > outer.bottom + INDEX_PADDING_PX).length;
+  const places = [above > 0 && `↑ ${above} more above`, below > 0 && `↓ ${below} more below`].filter(Boolean);
+  byId("more-indexes").hidden = boxes.length < 2 || places.length === 0;
+  byId("more-indexes").textContent = [`${boxes.length} indexes`, ...places].join(" · ");
+}
+
+function listenToIndexes() {
+  byId("indexes").addEventListener("scroll", showMoreIndexes);
+  new ResizeObserver(showMoreIndexes).observe(byId("indexes"));
 }
 
 /** Keeps the forms of unchanged indexes, because the user may be typing. */
@@ -1069,7 +1176,8 @@ function indexForm(index) {
   const form = make("form", { class: "index", "data-name": name, "data-index": JSON.stringify(index) },
     make("p", null, make("b", null, formatText(name)), " ", make("span", { class: "index-status muted" })),
     make("p", { class: "bar" }, input, sort, make("button", { type: "submit" }, "Search")),
-    make("p", { class: "schema muted" }, `${definition.type === "json" ? "documents" : "hashes"}${prefixes ? ` with the prefix ${prefixes}` : ""} · ${schema}`));
+    make("p", { class: "schema muted" }, `${definition.type === "json" ? "documents" : "hashes"}${prefixes ? ` with the prefix ${prefixes}` : ""} · ${schema}`),
+    make("p", { class: "rejection", role: "status" }));
   const submit = (event) => {
     event.preventDefault();
     searchPage({ index: name, q: input.value, sort: sort.value, offset: 0 });
@@ -1084,14 +1192,43 @@ function showIndexStatus() {
   if (indexesRequested !== indexesInStatus()) loadIndexes();
   for (const form of byId("indexes").children) {
     const status = statusOfIndexes().find(({ name }) => name === form.dataset.name);
-    form.querySelector(".index-status").replaceChildren(...(status ? indexFigures(status) : []));
+    const line = form.querySelector(".index-status");
+    if (line.dataset.status === JSON.stringify(status ?? null)) continue;
+    line.dataset.status = JSON.stringify(status ?? null);
+    const hadFocus = line.contains(document.activeElement);
+    line.replaceChildren(...(status ? indexFigures(status, form) : []));
+    if (hadFocus) line.querySelector("button")?.focus({ preventScroll: true });
+    if (status?.rejected === 0) form.querySelector(".rejection").replaceChildren();
   }
+  showMoreIndexes();
 }
 
-function indexFigures({ documents, bytes, lag, rejected, backfill_percent: percent, counted }) {
+/** Shows one document that the index of a form has rejected, and the cause. */
+async function showRejection(form) {
+  const line = form.querySelector(".rejection");
+  line.textContent = "loading …";
+  try {
+    const name = pathSegment(encoder.encode(form.dataset.name), "index");
+    const url = `v1/indexes/${name}?db=${shownDatabase}&timeout=${serverTimeout(SEARCH_TIMEOUT_MS)}`;
+    const { rejected, rejected_example: example } = await (await request(url, { signal: AbortSignal.timeout(SEARCH_TIMEOUT_MS) })).json();
+    if (!example) line.textContent = "The index names no rejected document.";
+    else line.replaceChildren(rejected > 1 ? `One of ${formatNumber(rejected)} rejected: ` : "Rejected: ", rejectedKey(example.key), " – ", ...withCode(example.cause));
+  } catch (failure) {
+    line.textContent = `The rejected documents are unavailable: ${failure.message}`;
+  }
+  line.scrollIntoView({ block: "nearest" });
+}
+
+/** The node escapes a key that is not UTF-8. Such a name would open another key, so it is no link. */
+const rejectedKey = (name) => (name.includes("\\x") ? name : keyLink(encoder.encode(name)));
+
+function indexFigures({ documents, bytes, lag, rejected, backfill_percent: percent, counted }, form) {
+  const words = `${formatNumber(rejected)} rejected`;
+  const button = make("button", { type: "button", class: "link warn", title: "Show a rejected document and the cause" }, words);
+  button.addEventListener("click", () => showRejection(form));
   return [
     `${count(documents, "document")} · ${formatBytes(bytes)} · lag ${formatNumber(lag)} · `,
-    make("span", { class: rejected > 0 ? "warn" : "" }, `${formatNumber(rejected)} rejected`),
+    rejected > 0 ? button : words,
     counted ? "" : " · some shards are not counted",
     counted && percent < 100 ? make("label", { class: "warn" }, ` · backfill ${percent}% `, make("progress", { value: percent, max: 100 })) : "",
   ];
@@ -1543,6 +1680,7 @@ listenToShards();
 listenToKeys();
 listenToDatabase();
 listenToScans();
+listenToIndexes();
 listenToWatches();
 addEventListener("hashchange", route);
 route();

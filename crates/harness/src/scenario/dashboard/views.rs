@@ -9,6 +9,7 @@ use serde_json::json;
 const OPEN_VIEWS: &str = "[...document.querySelectorAll('[data-view]')]\
     .filter((view) => view.checkVisibility()).map((view) => view.dataset.view).join()";
 const INDEXES: &str = "document.getElementById('indexes').innerText";
+const KEY_TTL: &str = "document.querySelector('#key-ttl:not([hidden])')?.innerText";
 const NODE_TITLE: &str = "document.getElementById('node-title').innerText";
 /// It becomes an element if the page inserts it as HTML, and breaks a path or a selector.
 const HOSTILE: &str = "\"]'><img/src=x>&amp;?#%";
@@ -31,8 +32,14 @@ impl Page<'_> {
         self.report.case("each type has its form", result);
         let result = self.edit_document(&mut redis).await;
         self.report.case("an edit keeps a document and its integers", result);
+        let result = self.keep_expiry(&mut redis).await;
+        self.report.case("an edit keeps the expiry", result);
+        let result = self.create_document(&mut redis).await;
+        self.report.case("create a document", result);
         let result = self.search(&mut redis).await;
         self.report.case("search an index", result);
+        let result = self.show_last_index(&mut redis).await;
+        self.report.case("the index of the address is in view", result);
         let result = self.show_hostile_text(&mut redis).await;
         self.report.case("names, values and errors are text", result);
         Ok(())
@@ -133,6 +140,55 @@ impl Page<'_> {
         self.browser.text(KEY_RESULT)
     }
 
+    async fn keep_expiry(&mut self, redis: &mut RedisClient) -> anyhow::Result<String> {
+        redis.call(&["SET", "lease:string", "1"]).await?;
+        redis.call(&["JSON.SET", "lease:document", "$", "1"]).await?;
+        for (kind, read) in [("string", "GET"), ("document", "JSON.GET")] {
+            let key = format!("lease:{kind}");
+            redis.call(&["EXPIRE", &key, "19800"]).await?;
+            let before = redis.integer(&["PEXPIRETIME", &key]).await?;
+            self.go(&format!("data?key={key}"))?;
+            self.wait_text(KEY_RESULT, &format!("{key}: version"))?;
+            self.wait_text(KEY_TTL, "TTL 5 h")?;
+            if kind == "document" {
+                self.browser.click("#edit")?;
+            }
+            // The second Put follows no Get.
+            for value in ["[22]", "[33]"] {
+                self.browser.type_into("value", value)?;
+                self.click("#put", &format!("replaced with a {kind}"))?;
+                let stored = format!("{:?}", redis.call(&[read, &key]).await?);
+                ensure!(stored.contains(value), "{key} is {stored}");
+                let after = redis.integer(&["PEXPIRETIME", &key]).await?;
+                ensure!(after == before, "the expiry of {key} went from {before} to {after}");
+            }
+        }
+        self.wait_text(KEY_TTL, "TTL 5 h")
+    }
+
+    async fn create_document(&mut self, redis: &mut RedisClient) -> anyhow::Result<String> {
+        self.go("data?db=0")?;
+        self.browser.type_into("key", "book:new")?;
+        self.browser.type_into("value", r#"{"title":"Sea new"}"#)?;
+        self.select("#value-form-of", "json")?;
+        self.click("#put", "created as a document")?;
+        let title = format!("{:?}", redis.call(&["JSON.GET", "book:new", "$.title"]).await?);
+        ensure!(title.contains("Sea new"), "its title is {title}");
+        self.browser.text(KEY_RESULT)
+    }
+
+    async fn show_last_index(&mut self, redis: &mut RedisClient) -> anyhow::Result<String> {
+        redis.call(&["SELECT", "6"]).await?;
+        for name in ["a", "b", "c", "d", "e"] {
+            redis.call(&["FT.CREATE", name, "SCHEMA", "title", "TEXT"]).await?;
+        }
+        self.go("data?db=6&index=e")?;
+        let is_in_view = "document.querySelector('.index[data-name=e]')?.getBoundingClientRect()\
+            .bottom <= document.getElementById('indexes').getBoundingClientRect().bottom + 1";
+        self.browser.wait_until(is_in_view, UPDATE_TIME_MAX)?;
+        self.wait_text("document.querySelector('#more-indexes:not([hidden])')?.innerText", "above")
+    }
+
     async fn search(&mut self, redis: &mut RedisClient) -> anyhow::Result<String> {
         // The box appears while the view is open.
         self.go("data?db=0")?;
@@ -149,6 +205,9 @@ impl Page<'_> {
         redis.call(&["JSON.SET", "bike:13", "$", r#"{"price":"ask us"}"#]).await?;
         self.wait_text(INDEXES, "12 documents")?;
         let status = self.wait_text(INDEXES, "lag 0 · 1 rejected")?;
+        self.browser.click(".index-status button")?;
+        self.wait_text(INDEXES, "Rejected: bike:13 – ")?;
+        self.click(".rejection button", "bike:13: version")?;
         // A real backfill of so few documents ends between two polls.
         let backfill = "{ state.cluster.indexes[0].backfill_percent = 40; showIndexStatus(); \
                         document.querySelector('.index progress').parentElement.innerText }";
@@ -181,7 +240,7 @@ impl Page<'_> {
             "document.querySelector('.index input').value = {}",
             json!(query)
         ))?;
-        self.browser.click(".index button")
+        self.browser.click(".index button[type=submit]")
     }
 
     async fn show_hostile_text(&mut self, redis: &mut RedisClient) -> anyhow::Result<String> {
