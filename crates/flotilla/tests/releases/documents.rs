@@ -55,7 +55,7 @@ pub(super) fn fill_index(cluster: &mut TestCluster) {
 
 fn await_rows(cluster: &TestCluster) {
     cluster.wait_for("the rows of the index", || {
-        let index = &cluster.json("/v1/cluster/status")["indexes"][0];
+        let index = &cluster.json("/v1/cluster")["indexes"][0];
         let is_built = index["backfill_percent"] == 100 && index["lag"] == 0;
         (is_built && index["documents"] == 200 && index["rejected"] == 1).then_some(())
     });

@@ -284,10 +284,5 @@ fn rows_keep_their_format() {
         let name = key.get(GENERATION_PREFIX_BYTES..).filter(|name| name[0] >= 14)?;
         Some(format!("{} = {}\n", name.escape_ascii(), value[4..].escape_ascii()))
     };
-    std::fs::write(
-        "/work/main/crates/node/tests/indexes/rows.txt",
-        String::from_iter(shard.rows().iter().filter_map(shown)),
-    )
-    .unwrap(); //TMP
     assert_eq!(String::from_iter(shard.rows().iter().filter_map(shown)), include_str!("rows.txt"));
 }

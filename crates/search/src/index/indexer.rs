@@ -17,7 +17,7 @@ use std::ops::ControlFlow;
 const STEP_BYTES: usize = 1 << 20;
 /// Backfills may exceed a step by this much, so that busy writers do not keep them from ending.
 const BACKFILL_RESERVE_BYTES: usize = STEP_BYTES / 2;
-/// The cost of a key or a changed row, besides its bytes. Other writes wait while a step is applied.
+/// The cost of a key or a changed row, besides its bytes. Other writes wait for a step to apply.
 const ROW_BYTES: usize = 256;
 /// The cost of an index, which keeps a step of many indexes short.
 const INDEX_BYTES: usize = 4 << 10;
