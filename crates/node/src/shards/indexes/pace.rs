@@ -22,7 +22,7 @@ pub(crate) struct Indexer {
     next_at: Instant,
     lag_max: Option<u64>,
     /// As of the last step.
-    marked_removals: u64,
+    seen: Indexes,
     /// The least work that was left before the opening of new slots, and since when.
     least_backlog: Option<(Backlog, Instant)>,
 }
@@ -60,9 +60,11 @@ impl Indexer {
     /// A backlog does not stop the writers: they get half of what the indexer removes.
     /// Nothing slows deletes and expiry, so their marks raise the limit.
     pub(super) fn note_progress(&mut self, removed_cost: u64, indexes: &Indexes, now: Instant) {
-        let removals = indexes.live().map(|(_, index)| index.state.marked.removals).sum::<u64>();
-        let new_removals =
-            removals.saturating_sub(mem::replace(&mut self.marked_removals, removals));
+        let seen = mem::replace(&mut self.seen, indexes.clone());
+        let slowest = indexes.live().max_by_key(|(_, index)| index.lag().cost());
+        let new_marks = slowest
+            .and_then(|(number, now)| Some(now.state.marked.since(seen.get(number)?.state.marked)));
+        let new_removals = new_marks.map_or(0, |marks| marks.removals);
         let above_lag = highest_lag(indexes) + LAG_COST_MAX / 2;
         let lowered = self.lag_max.map_or(above_lag, |max| {
             (max + new_removals * KEY_COST).saturating_sub(removed_cost / 2)
@@ -208,6 +210,19 @@ mod tests {
             let indexes = with_marks(removals(50_000 * step.min(20)), removals(2_000 * step));
             indexer.note_progress(2_000 * KEY_COST, &indexes, Instant::ZERO);
             assert!(indexer.lag_max().unwrap() > highest_lag(&indexes), "{step}");
+        }
+    }
+
+    #[test]
+    fn deletes_in_one_index_give_no_room_to_the_writers_of_another() {
+        let mut indexer = Indexer::default();
+        for step in 0..100 {
+            let marks = MarkCount { keys: 50_000 * step, bytes: 0, removals: 50_000 * step };
+            let emptied = with_marks(marks, marks).get(1).unwrap().clone();
+            let mut indexes = lagging_by(indexer.lag_max().unwrap_or(0));
+            indexes.insert(2, emptied);
+            indexer.note_progress(1_000, &indexes, Instant::ZERO);
+            assert_eq!(indexer.lag_max(), Some(LAG_COST_MAX));
         }
     }
 

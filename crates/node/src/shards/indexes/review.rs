@@ -93,21 +93,27 @@ impl Shards {
             reviews.fail(now);
         }
         let mut groups = Vec::new();
+        let mut is_awaited = false;
         let mut is_due = reviews.is_requested || is_active && reviews.due_at <= now;
         for (&group, replica) in self.replicas.iter_mut() {
             let may_index = replica.may_index(cx);
-            let Some(leader) = replica.leader.as_mut().filter(|_| may_index) else { continue };
+            let Some(leader) = replica.leader.as_mut() else { continue };
+            if !may_index {
+                is_awaited |= leader.indexer.review == Review::Due;
+                continue;
+            }
             // The new shard of a split learns its indexes in this way.
             if is_active && leader.indexer.review != Review::Done {
                 leader.indexer.review = Review::Due;
-                is_due = true;
             }
+            is_due |= leader.indexer.review == Review::Due;
             groups.push(group);
         }
         if !is_due || groups.is_empty() || reviews.running.is_some() || now < reviews.not_before {
             return;
         }
-        reviews.is_requested = false;
+        // The request stays for a shard that is not ready yet.
+        reviews.is_requested = is_awaited && !is_active;
         let pass = reviews.running.insert(Pass {
             groups,
             defined: BTreeSet::new(),
