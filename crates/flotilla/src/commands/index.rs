@@ -136,7 +136,7 @@ impl CreateArgs {
             None => self.definition()?.to_string().into_bytes(),
         };
         if let Some(prefix) = self.prefix.iter().find(|prefix| prefix.ends_with('*')) {
-            warn(&format!("a prefix is no pattern: {prefix:?} covers only keys with that star"));
+            warn(format!("a prefix is no pattern: {prefix:?} covers only keys with that star"));
         }
         let request = self.index.request(Method::PUT, "").body(definition);
         let name = &self.index.index;
@@ -216,7 +216,7 @@ impl ListArgs {
                 serde_json::from_slice(&response.body).context("invalid response")?;
             let example = &index["rejected_example"];
             if let (Some(key), Some(cause)) = (example["key"].as_str(), example["cause"].as_str()) {
-                warn(&format!("the index {name:?} rejects {key:?}: {}", cause.escape_debug()));
+                warn(format!("the index {name:?} rejects {key:?}: {}", cause.escape_debug()));
             }
         }
         Ok(())

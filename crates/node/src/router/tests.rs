@@ -342,12 +342,15 @@ fn scans_that_wait_for_leader_do_not_block_scans_of_other_shards() {
 }
 
 #[test]
-fn scan_starts_again_if_its_shard_is_dropped() {
+fn scan_asks_the_new_owner_for_the_slots_of_a_dropped_shard() {
     let mut test = with_two_shards(Some(LEADERLESS));
     assert!(!scan(&mut test, 0, KeyRange::default(), None, 0));
     test.cx.control.layout.next_shard = 2;
+    let moved = test.cx.slots.iter().nth(1).expect("two shards").1;
+    test.cx.slots = SlotMap::even(1).into();
     test.call(1, |router, local, cx, turn| router.retry_scans(local, cx, turn));
-    assert!(matches!(test.turn.follow_ups[..], [FollowUp::Moved { .. }]));
+    let [FollowUp::ServeScan(part)] = &test.turn.follow_ups[..] else { panic!("no single part") };
+    assert_eq!(part.groups, [(SHARD.group, moved)]);
 }
 
 /// The leader of a shard with diverged replicas serves nothing.
