@@ -60,6 +60,8 @@ struct RolledBack {
     /// It has locks, unless writes pause for this long.
     drain_ms: u32,
     pause_ms: Cell<u32>,
+    /// If set, there are two shards, and of each two reads one finds that slots have moved.
+    reads: Option<Cell<u32>>,
 }
 
 impl RolledBack {
@@ -70,6 +72,7 @@ impl RolledBack {
             knows_time: true,
             drain_ms: 0,
             pause_ms: Cell::new(0),
+            reads: None,
         }
     }
 }
@@ -81,8 +84,9 @@ impl Gateway for RolledBack {
         }
         let refusal = |reason| Reply::Failed(Failure::not_applied(reason, ""));
         let read = if let Request::ReadShard(_, read) = &request { Some(&**read) } else { None };
+        let has_moved = self.reads.as_ref().is_some_and(|n| n.replace(n.get() + 1) % 2 == 1);
         Box::pin(ready(match read {
-            Some(ShardRead::State(slots)) if self.slots.covers(*slots) => {
+            Some(ShardRead::State(slots)) if self.slots.covers(*slots) && !has_moved => {
                 let has_locks = self.pause_ms.get() < self.drain_ms;
                 let state = ShardState { has_locks, ..state(1, 2, Position(0)) };
                 Reply::Shard(ShardReply::State(Box::new(state)))
@@ -118,7 +122,7 @@ impl Gateway for RolledBack {
     }
 
     fn slots(&self) -> Arc<SlotMap> {
-        Arc::new(SlotMap::even(1))
+        Arc::new(SlotMap::even(if self.reads.is_some() { 2 } else { 1 }))
     }
 
     fn is_dropped(&self, _shard: ShardId) -> bool {
@@ -232,6 +236,13 @@ fn single_backup_is_not_dated_before_its_shards_by_a_lone_clock() {
     let id = backup_id(&node, vec![cursor(0)]);
     let block = run(run(Backup::open(node, 1, BackupFormat::Spaces, Some(&id))).next_block());
     assert!(matches!(block.sequel, Sequel::End(end) if end.point == Timestamp(2)));
+}
+
+#[test]
+fn watch_begins_although_some_shard_moves_in_each_round_trip() {
+    let node = Rc::new(RolledBack { reads: Some(Cell::new(0)), ..RolledBack::new(Slots::ALL) });
+    let watch = run(Watch::of_changes(node, Filter::default(), None, Duration::from_secs(10)));
+    assert_eq!(Vec::from_iter(watch.cursors().iter().map(|one| one.position)), [POSITION; 2]);
 }
 
 #[test]

@@ -7,6 +7,7 @@ use flotilla_gateway::{Gateway, follow_slots};
 use flotilla_protocol::restore::ShardState;
 use flotilla_protocol::watch::{Filter, KeyChange, Listed};
 use flotilla_types::{Instant, ShardId, Slots};
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -88,12 +89,24 @@ impl Watch {
 
     async fn start_now(&mut self, timeout: Duration) -> Result<(), FeedError> {
         let node = Rc::clone(&self.reader.node);
+        // Only shards with new slots are asked again: a split can end in each round trip.
+        let mut known = BTreeMap::new();
         let read = async |time_left| {
             self.reader.list_again(Slots::ALL);
-            states(&*node, self.reader.shards(), time_left).await.into_iter().collect()
+            let asked = Vec::from_iter(self.reader.shards().filter(|one| !known.contains_key(one)));
+            let states = states(&*node, asked.iter().copied(), time_left).await;
+            let mut result = Ok(());
+            for (shard, state) in asked.into_iter().zip(states) {
+                match state {
+                    Ok(state) => _ = known.insert(shard, state),
+                    Err(failure) => result = result.and(Err(failure)),
+                }
+            }
+            result
         };
-        let states: Vec<_> = follow_slots(&*node, timeout, read).await?;
-        for (cursor, state) in self.reader.cursors.iter_mut().zip(states) {
+        follow_slots(&*node, timeout, read).await?;
+        for cursor in &mut self.reader.cursors {
+            let state = &known[&(cursor.shard, cursor.slots)];
             cursor.position = state.position;
             cursor.clock = state.clock;
             cursor.listed = Listed::All;
