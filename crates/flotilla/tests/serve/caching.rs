@@ -2,9 +2,11 @@
 
 use crate::redis::Redis;
 use flotilla_local_cluster::cluster::{Cluster, redis_specs};
+use flotilla_local_cluster::polling::poll;
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader};
 use std::net::{SocketAddr, TcpStream};
+use std::time::Duration;
 
 /// They cover all shards.
 fn keys() -> impl Iterator<Item = String> {
@@ -42,7 +44,11 @@ async fn cache_is_invalidated_through_faults_and_closed_without_a_majority() -> 
         cluster.wait_settled().await?;
         let cache = cache_all(addresses[0]);
         match fault {
-            "split" => drop(cluster.run(&["cluster", "split", "0"]).await?),
+            "split" => {
+                // It is refused until the leader has reported on its latest members.
+                let split = async || cluster.run(&["cluster", "split", "0"]).await;
+                poll(Duration::from_secs(30), Duration::from_millis(100), split).await?;
+            }
             "freeze" => cluster.signal(3, libc::SIGSTOP),
             _ => cluster.kill(&[4]),
         }
