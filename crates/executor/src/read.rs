@@ -80,7 +80,8 @@ pub async fn read(
         fetch::read_with(terms, node, &keys, deadline).await.map(Some)
     };
     let heads = match found {
-        Ok(Some(heads)) => heads,
+        // With the old time, this node would report TTLs that are too long, and expired fields.
+        Ok(Some(heads)) if !node.awaits_clocks() => heads,
         Err(failure) if !is_too_large(&failure) && failure.cause() != Some(Cause::KeysInUse) => {
             return Err(failure);
         }

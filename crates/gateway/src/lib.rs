@@ -67,6 +67,10 @@ pub trait Gateway {
     fn agreed_time(&self) -> Timestamp {
         self.time()
     }
+    /// Whether the time may leap in a moment, as after a suspend.
+    fn awaits_clocks(&self) -> bool {
+        false
+    }
     /// The node to which a request for the group would go.
     fn route_of(&self, group: GroupId) -> Option<NodeId>;
     fn cluster(&self) -> ClusterId;

@@ -193,6 +193,10 @@ impl Gateway for NodeHandle {
         self.cluster_time()
     }
 
+    fn awaits_clocks(&self) -> bool {
+        self.shared().node.awaits_clocks()
+    }
+
     fn route_of(&self, group: GroupId) -> Option<NodeId> {
         self.with_node(|node| node.route_of(group))
     }

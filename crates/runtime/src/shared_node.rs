@@ -10,7 +10,7 @@ use flotilla_protocol::databases::Limit;
 use flotilla_protocol::keyspace::SlotMap;
 use flotilla_types::{EventClasses, Instant, Space, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -25,6 +25,7 @@ pub(super) struct SharedNode {
     time: AtomicU64,
     /// The same, but 0 until enough clocks agree.
     agreed_time: AtomicU64,
+    awaits_clocks: AtomicBool,
 }
 
 /// The facts that a thread knows without the lock.
@@ -51,7 +52,14 @@ impl SharedNode {
     pub(super) fn new(node: Node) -> SharedNode {
         let time = AtomicU64::new(node.time().0);
         let agreed_time = AtomicU64::new(node.view().time().0);
-        SharedNode { node: Mutex::new(node), agreed_time, version: AtomicU64::new(0), time }
+        let awaits_clocks = AtomicBool::new(false);
+        SharedNode {
+            node: Mutex::new(node),
+            agreed_time,
+            awaits_clocks,
+            version: AtomicU64::new(0),
+            time,
+        }
     }
 
     pub(super) fn time(&self) -> Timestamp {
@@ -60,6 +68,10 @@ impl SharedNode {
 
     pub(super) fn agreed_time(&self) -> Timestamp {
         Timestamp(self.agreed_time.load(Ordering::Relaxed))
+    }
+
+    pub(super) fn awaits_clocks(&self) -> bool {
+        self.awaits_clocks.load(Ordering::Relaxed)
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, Node> {
@@ -76,6 +88,7 @@ impl SharedNode {
     pub(super) fn publish(&self, node: &MutexGuard<'_, Node>, last: &mut NodeCopy) {
         self.agreed_time.store(node.view().time().0, Ordering::Relaxed);
         self.time.store(node.time().0, Ordering::Relaxed);
+        self.awaits_clocks.store(node.view().awaits_clocks(), Ordering::Relaxed);
         if last.epoch != node.control().epoch || !Arc::ptr_eq(&last.slots, node.slots()) {
             *last = NodeCopy::new(node, last.version + 1);
             self.version.store(last.version, Ordering::Release);

@@ -172,6 +172,9 @@ impl Node {
             self.cx.awake_since = now.instant;
             self.cx.peers.handle_pause(now.instant);
         }
+        if self.cx.peers.time.look_for_leap(self.cx.now, now) {
+            self.cx.peers.ask_for_clocks(&self.cx.control, &mut self.turn.effects, now);
+        }
         self.cx.now = now;
     }
 
@@ -281,11 +284,15 @@ impl Node {
         self.withhold_unchecked_terms();
         // The next turn usually has as many.
         let Effects { messages, replies, .. } = &self.turn.effects;
-        let next = Effects {
+        let mut next = Effects {
             messages: Vec::with_capacity(messages.len()),
             replies: Vec::with_capacity(replies.len()),
             ..Effects::default()
         };
+        // A call computes deadlines from the time at which it runs.
+        if self.cx.awaits_clocks() {
+            next.calls = std::mem::take(&mut self.turn.effects.calls);
+        }
         std::mem::replace(&mut self.turn.effects, next)
     }
 

@@ -130,6 +130,23 @@ impl Peers {
         }
     }
 
+    /// Asks all peers for a heartbeat at once.
+    #[cold]
+    pub(crate) fn ask_for_clocks(
+        &mut self,
+        control: &ControlState,
+        effects: &mut Effects,
+        now: Now,
+    ) {
+        // Earlier levels have no such question, and send their clocks to all peers anyway.
+        if !control.allows(Feature::Partners) {
+            return;
+        }
+        for peer in self.linked() {
+            effects.messages.push((peer, self.heartbeat(peer, true, control, now)));
+        }
+    }
+
     /// Expects messages from a peer. Returns whether it must be asked for a heartbeat.
     fn monitor(&mut self, peer: NodeId, now: Now) -> bool {
         let Some(contact) = self.members.get_mut(&peer) else { return false };

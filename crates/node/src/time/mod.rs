@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `wall_clocks` | the clocks that peers have sent |
 //! | `clock` | the time that a majority of them has reached |
+//! | `leap` | the wait for new clocks after a suspend |
 //! | `former_time` | the time before it returned to clocks that are behind |
 //! | `leader_clock` | the time that a leader writes into entries |
 //! | `monotonic` | bounds for the monotonic clocks of peers |
@@ -11,6 +12,7 @@
 pub(crate) mod clock;
 mod former_time;
 pub(crate) mod leader_clock;
+mod leap;
 pub(crate) mod monotonic;
 mod wall_clocks;
 
@@ -19,9 +21,11 @@ use crate::turn::event::Now;
 use clock::{Clock, FALL_BACK_MS_MAX, Needed, Relayed};
 use flotilla_control::ControlState;
 use flotilla_protocol::access::TokenHash;
+use flotilla_protocol::heartbeat::Heartbeat;
 use flotilla_protocol::message::ClockSummary;
 use flotilla_types::{IdMap, IdSet, Instant, NodeId, Timestamp, planted_bug};
 use former_time::{SteadyTime, TokenTimes};
+use leap::Leap;
 
 /// The time that a majority of the nodes has reached, as far as this node knows.
 #[derive(Debug, Default)]
@@ -33,6 +37,8 @@ pub(crate) struct NodeTime {
     received_at: IdMap<NodeId, Instant>,
     steady_time: SteadyTime,
     token_times: TokenTimes,
+    /// The last one.
+    leap: Option<Leap>,
 }
 
 impl NodeTime {
@@ -58,6 +64,36 @@ impl NodeTime {
         }
     }
 
+    /// Forgets the clocks of the peers if this node's has leapt since `before`, and returns whether
+    /// it has. Call this with each reading of the clocks.
+    #[inline]
+    pub(crate) fn look_for_leap(&mut self, before: Now, now: Now) -> bool {
+        let Some(leap) = Leap::between(before, now) else { return false };
+        self.leap = Some(leap);
+        self.clock.forget_peers(now.instant);
+        self.settle_leap(now);
+        true
+    }
+
+    /// Whether the time may leap when the next clocks arrive.
+    pub(crate) fn awaits_clocks(&self, now: Instant) -> bool {
+        self.leap.is_some_and(|leap| leap.awaits_clocks(now))
+    }
+
+    /// When this node's wall clock last leapt.
+    pub(crate) fn leapt_at(&self) -> Instant {
+        self.leap.map_or(Instant::ZERO, |leap| leap.at)
+    }
+
+    fn settle_leap(&mut self, now: Now) {
+        let needed = self.clocks_needed();
+        if let Some(leap) = &mut self.leap
+            && !leap.is_settled
+        {
+            leap.is_settled = self.clock.shows_time(now, needed);
+        }
+    }
+
     /// What the time would be if it had not returned to clocks that may be wrong.
     pub(crate) fn former(&self, now: Now) -> Option<Timestamp> {
         self.steady_time.ahead(now)
@@ -72,6 +108,15 @@ impl NodeTime {
         self.received_at.insert(from, now.instant);
         if self.counted.contains(&from) {
             self.clock.peers.note(from, wall, now.instant);
+            self.settle_leap(now);
+        }
+    }
+
+    pub(crate) fn handle_heartbeat(&mut self, from: NodeId, heartbeat: &Heartbeat, now: Now) {
+        // Any other one may have waited in a socket during the suspend.
+        let is_answer = heartbeat.echo.is_some_and(|echo| echo.sent_at >= self.leapt_at());
+        if is_answer || !self.awaits_clocks(now.instant) {
+            self.handle_clock(from, heartbeat.wall, now);
         }
     }
 
@@ -108,11 +153,20 @@ impl NodeTime {
         self.clock.peers.expire(|_| true, now);
     }
 
-    pub(crate) fn handle_cluster_time(&mut self, mut answer: Relayed, config: &NodeConfig) {
+    pub(crate) fn handle_cluster_time(
+        &mut self,
+        mut answer: Relayed,
+        config: &NodeConfig,
+        now: Now,
+    ) {
+        if answer.asked < self.leapt_at() {
+            return;
+        }
         planted_bug!(config, StaleTime, {
             answer.clocks = self.clock.relayed(answer.received).unwrap_or(answer).clocks;
         });
         self.clock.note_relayed(answer, self.clocks_needed());
+        self.settle_leap(now);
     }
 
     fn clocks_needed(&self) -> Needed {

@@ -70,6 +70,16 @@ impl Context {
         self.peers.time.current(self.now)
     }
 
+    /// Whether this node's wall clock has just leapt, and the time may follow it.
+    pub(crate) fn awaits_clocks(&self) -> bool {
+        self.peers.time.awaits_clocks(self.now.instant)
+    }
+
+    /// The time from which a new deadline may count. 0 while it is not known, or may leap.
+    pub(crate) fn settled_time(&self) -> Timestamp {
+        if self.awaits_clocks() { Timestamp(0) } else { self.time() }
+    }
+
     /// The time by which a token expires. Clocks that are set back do not extend its life.
     pub(crate) fn token_time(&self, token: Option<TokenHash>) -> Timestamp {
         let former = token.and_then(|token| self.peers.time.former_of(token, self.now));

@@ -58,6 +58,7 @@ pub(super) struct View {
     format_level: u32,
     time: Timestamp,
     agreed_time: Timestamp,
+    awaits_clocks: bool,
     led: ShardList,
     rows: LocalRows,
     observation: Option<Observation>,
@@ -71,6 +72,7 @@ impl View {
             observation: calls.has_sentinels.then(|| node.view().observation()),
             time: node.time(),
             agreed_time: node.view().time(),
+            awaits_clocks: node.view().awaits_clocks(),
             format_level: node.control().format_level,
             led: node.led_shards(),
             rows: node.local_rows(Arc::clone(store)),
@@ -261,6 +263,10 @@ impl Gateway for Port {
 
     fn agreed_time(&self) -> Timestamp {
         self.view.borrow().agreed_time
+    }
+
+    fn awaits_clocks(&self) -> bool {
+        self.view.borrow().awaits_clocks
     }
 
     fn route_of(&self, group: GroupId) -> Option<NodeId> {

@@ -1,10 +1,10 @@
 //! Connections share batches of gets and sets, and none suffers for another (decision 108).
 
-use super::driver::{freeze_coordinator, quiet, run_for, start_with_executors};
+use super::driver::{finish, freeze_coordinator, quiet, run_for, start_with_executors};
 use super::{GROUP, leader, seconds};
 use flotilla_api::redis::Value;
 use flotilla_gateway::Gateway;
-use flotilla_sim::calls::clients::{Client, words};
+use flotilla_sim::calls::clients::words;
 use flotilla_sim::machine::network::HostNumber;
 use flotilla_sim::world::World;
 use flotilla_types::{Outcome, PlantedFault};
@@ -18,21 +18,6 @@ type Answered = (Vec<Result<Value, Outcome>>, Duration);
 
 fn ok() -> Value {
     Value::Line("OK".into())
-}
-
-fn finish<T: 'static>(
-    world: &mut World,
-    host: HostNumber,
-    work: impl AsyncFnOnce(Client) -> T + 'static,
-) -> T {
-    let result = Rc::new(Cell::new(None));
-    let shared = Rc::clone(&result);
-    world.add_client(host, async move |client| shared.set(Some(work(client).await)));
-    let mut steps = (0..3_000).map(|_| {
-        run_for(world, Duration::from_millis(10));
-        result.take()
-    });
-    steps.find_map(|result| result).expect("the client ends within 30 s")
 }
 
 /// Sends each text on its own connection, at the same moment. The first connection is closed after

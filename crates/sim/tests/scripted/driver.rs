@@ -6,11 +6,13 @@ use flotilla_protocol::keyspace::even_range;
 use flotilla_protocol::request::{Reply, Request};
 use flotilla_protocol::terms::PackedTerms;
 use flotilla_sim::calls::Calls;
+use flotilla_sim::calls::clients::Client;
 use flotilla_sim::machine::network::HostNumber;
 use flotilla_sim::scenario::Scenario;
 use flotilla_sim::trace::Lines;
 use flotilla_sim::world::{Load, ReplySlot, Waiter, World};
 use flotilla_types::{Change, Key, Mutation, Operation, Slots, Transaction};
+use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -65,6 +67,22 @@ pub(super) fn send_with_terms(
     let expires = world.hosts[host].clock.now(world.now).instant + timeout;
     world.deliver(host, Event::Request { reply_id, recipient: None, request, terms, expires });
     slot
+}
+
+/// Runs a Redis client until it ends.
+pub(super) fn finish<T: 'static>(
+    world: &mut World,
+    host: HostNumber,
+    work: impl AsyncFnOnce(Client) -> T + 'static,
+) -> T {
+    let result = Rc::new(Cell::new(None));
+    let shared = Rc::clone(&result);
+    world.add_client(host, async move |client| shared.set(Some(work(client).await)));
+    let mut steps = (0..3_000).map(|_| {
+        run_for(world, Duration::from_millis(10));
+        result.take()
+    });
+    steps.find_map(|result| result).expect("the client ends within 30 s")
 }
 
 pub(super) fn keys_in(slots: Slots) -> impl Iterator<Item = Key> {

@@ -43,6 +43,7 @@ mod small_disks;
 mod stale_reads;
 mod steady_clients;
 mod succession;
+mod suspend;
 mod traffic;
 mod transactions;
 mod unsure;

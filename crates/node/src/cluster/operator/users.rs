@@ -107,7 +107,7 @@ impl Review<'_> {
         if user.token == token {
             return Ok(done(name));
         }
-        let now = self.cx.time();
+        let now = self.cx.settled_time();
         if now == Timestamp(0) && !is_urgent {
             return Err(refusal(TIME_IS_UNKNOWN));
         }
@@ -140,7 +140,7 @@ impl Review<'_> {
                 &json!({"expires_at_ms": token.expires_at.map(|at| at.0)}),
             )));
         }
-        let now = self.cx.time();
+        let now = self.cx.settled_time();
         if now == Timestamp(0) && lifetime_ms.is_some() {
             return Err(refusal(TIME_IS_UNKNOWN));
         }

@@ -135,6 +135,11 @@ impl View<'_> {
         self.cx.time()
     }
 
+    /// Whether this node's wall clock has just leapt, and the time may follow it.
+    pub fn awaits_clocks(&self) -> bool {
+        self.cx.awaits_clocks()
+    }
+
     /// The format level that this node's data directory must be marked with.
     pub fn data_format(&self) -> u32 {
         self.cx.control.data_format(self.cx.time())

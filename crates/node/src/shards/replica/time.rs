@@ -59,6 +59,9 @@ impl Serving<'_> {
         if expiry.resumed_for(cx).is_none() || self.applied.is_restoring() || cx.is_shutting_down {
             return false;
         }
+        if cx.awaits_clocks() {
+            return expiry.has_deadlines();
+        }
         match self.time(cx) {
             Timestamp(0) => expiry.expects_time(cx) && expiry.has_deadlines(),
             time => expiry.is_overdue(self.applied.clock(), time, cx),
@@ -68,9 +71,10 @@ impl Serving<'_> {
     /// The entry of a write advances the clock itself, if the time is known.
     fn write_waits_for_time(&self, write: &Request, cx: &Context) -> bool {
         let Some(expiry) = self.expiry else { return false };
+        let expects_time = expiry.expects_time(cx) || cx.awaits_clocks();
         let may_see_expired_key =
-            expiry.expects_time(cx) && expiry.has_deadlines() && write.keys().next().is_some();
-        (may_see_expired_key || write.needs_time()) && cx.time() == Timestamp(0)
+            expects_time && expiry.has_deadlines() && write.keys().next().is_some();
+        (may_see_expired_key || write.needs_time()) && cx.settled_time() == Timestamp(0)
     }
 
     /// Turns absolute deadlines into TTLs if the shard is ahead. It would delete their keys early.

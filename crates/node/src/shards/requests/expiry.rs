@@ -5,8 +5,8 @@
 //! The apply thread finds the keys. The leader asks it at the next deadline that it knows, and
 //! after its election.
 //!
-//! The shard's clock stands still without a leader. So after an election or a pause, reads wait
-//! until it has passed the deadlines of that time (decision 67).
+//! The shard's clock stands still without a leader. So after an election, a pause or a leap of the
+//! wall clock, reads wait until it has passed the deadlines of that time (decision 67).
 
 use crate::shards::Shards;
 use crate::shards::replica::Replica;
@@ -69,9 +69,10 @@ impl Expiry {
         self.opened_at.is_none_or(|at| cx.now.instant < at + LEARN_TIME_MAX)
     }
 
-    /// For how long the leader has been serving, if its election or its last pause is recent.
+    /// For how long the leader has been serving, if its election, a pause or a leap is recent.
     pub(crate) fn resumed_for(&self, cx: &Context) -> Option<Duration> {
-        let elapsed = cx.now.instant.saturating_since(self.opened_at?.max(cx.awake_since));
+        let resumed_at = self.opened_at?.max(cx.awake_since).max(cx.peers.time.leapt_at());
+        let elapsed = cx.now.instant.saturating_since(resumed_at);
         (elapsed < CATCH_UP_TIME_MAX).then_some(elapsed)
     }
 
