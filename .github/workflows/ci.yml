@@ -1,0 +1,54 @@
+# Runs all checks for each change, and builds the packages for each tag of a release.
+# This file is checked with actionlint, but has not run on a forge.
+name: ci
+
+on:
+  push:
+    branches: [main]
+    tags: ["v*"]
+  pull_request:
+
+permissions:
+  contents: read
+
+jobs:
+  check:
+    runs-on: ubuntu-latest
+    # The checks need Debian's packages and root. They create network namespaces, mount file
+    # systems and start a Docker daemon.
+    container:
+      image: rust:1.95.0-bookworm
+      options: --privileged --init
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 20
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - name: Install Python
+        run: apt-get update -qq && apt-get install -y -qq python3-pip python3-venv
+      - name: Run all checks
+        run: git config --global --add safe.directory "$PWD" && .ci/run
+
+  packages:
+    if: github.ref_type == 'tag'
+    needs: check
+    runs-on: ubuntu-latest
+    container: rust:1.95.0-bookworm
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - name: Build the packages
+        run: rustup component add llvm-tools && cargo xtask dist
+      - uses: actions/upload-artifact@v4
+        with:
+          name: flotilla-${{ github.ref_name }}
+          path: target/dist-files
+          if-no-files-found: error
