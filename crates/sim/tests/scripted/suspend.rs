@@ -85,6 +85,22 @@ fn key_that_has_expired_in_the_step_is_not_returned() {
 }
 
 #[test]
+fn node_that_reaches_the_leader_before_a_majority_reports_the_right_ttl() {
+    let mut world = cluster(1, 5, Duration::from_millis(1));
+    let first = leader(&world, GROUP).expect("a leader");
+    let host = (first + 1) % 5;
+    for other in (0..5).filter(|other| ![first, host].contains(other)) {
+        world.network.set_round_trip(host, other, Duration::from_millis(400));
+    }
+    send(&mut world, host, &["HSET hash f v; HEXPIRE hash 36000 FIELDS 1 f"]);
+    for host in &mut world.hosts {
+        host.clock.set_wall_offset(NINE_HOURS_MS);
+    }
+    let (replies, _) = send(&mut world, host, &["HTTL hash FIELDS 1 f"]);
+    assert_eq!(replies, [Value::Array(vec![Value::Integer(3_600)])]);
+}
+
+#[test]
 fn leap_of_the_leader_alone_expires_no_key_and_costs_a_short_wait() {
     // Beside a dead node, two clocks that differ do not show the time.
     for (has_dead_node, wait_max) in [(false, Duration::from_millis(200)), (true, seconds(3))] {
