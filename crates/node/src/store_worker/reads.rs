@@ -8,7 +8,7 @@ use flotilla_protocol::request::{Failure, FailureReason, Reply};
 use flotilla_state_machine::read::key;
 use flotilla_state_machine::read::key::Found;
 use flotilla_state_machine::run_scan;
-use flotilla_storage::store::{StateStore, StoreError};
+use flotilla_storage::store::{StateStore, StoreError, layout};
 use flotilla_types::{Instant, Key, SMALL_BYTES_MAX};
 
 /// Reads many rows of a view. Returns the events for the node.
@@ -72,6 +72,8 @@ impl ReadJob {
         let mut one = ReadJob { batch: None, ..self.clone() };
         let mut room = VALUE_BYTES_MAX;
         let mut results = GetResultsBuilder::new(self.keys().len());
+        let prefix = layout::data_prefix(self.row_prefix.under, self.row_prefix.generation);
+        store.preload(&prefix, &mut self.keys().iter());
         for key in self.keys() {
             one.key = key.clone();
             match &one.read_cached(store, 0).or_else(|| read_tables(&one)) {

@@ -22,6 +22,9 @@ const LEAF_ROWS_MAX: usize = 32;
 const REBUILD_FACTOR: usize = 4;
 /// Whether the row has a value, and the length of its key.
 const HEADER_BYTES: usize = 5;
+const CACHE_LINE_BYTES: usize = 64;
+/// The processor loads the rest of a longer row by itself, once that is read in order.
+const PRELOAD_BYTES_MAX: usize = 8 * CACHE_LINE_BYTES;
 
 /// Header, key and value in an allocation of their own, so that a replaced row is freed at once.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -162,7 +165,7 @@ impl Memtable {
     }
 
     pub(super) fn get(&self, key: &[u8]) -> Option<&Row> {
-        self.get_hashed(key, xxh3_64(key))
+        self.get_hashed(key, hash_of(key))
     }
 
     #[inline]
@@ -172,8 +175,18 @@ impl Memtable {
         Some(&slot.row)
     }
 
+    /// Moves the start of the row with this hash into the processor's cache, if there is one.
+    #[inline]
+    pub(super) fn preload(&self, hash: u64) -> bool {
+        let Some(slot) = self.by_hash.get(&hash) else { return false };
+        let start = &slot.row.0[..slot.row.0.len().min(PRELOAD_BYTES_MAX)];
+        let lines = start.iter().step_by(CACHE_LINE_BYTES);
+        std::hint::black_box(lines.fold(0, |sum, byte| sum | byte));
+        true
+    }
+
     pub(super) fn insert(&mut self, row: Row) {
-        let hash = xxh3_64(row.key());
+        let hash = hash_of(row.key());
         self.insert_hashed(row, hash);
     }
 
@@ -384,6 +397,11 @@ impl Hasher for IsHash {
     fn write(&mut self, _: &[u8]) {
         unreachable!("the keys are u64");
     }
+}
+
+#[inline]
+pub(super) fn hash_of(key: &[u8]) -> u64 {
+    xxh3_64(key)
 }
 
 /// Unlike the comparison of arrays, it needs no loop.

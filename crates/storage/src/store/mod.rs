@@ -21,6 +21,7 @@ pub mod simulated;
 
 use crate::disk::{DiskError, LostFile};
 use bytes::Bytes;
+use flotilla_types::Key;
 use memtable::Row;
 use std::ops::ControlFlow;
 
@@ -143,6 +144,10 @@ pub trait StateStore: Clone + Send + Sync + 'static {
     fn get_recent(&self, _key: &[u8]) -> Option<Option<Bytes>> {
         None
     }
+
+    /// A hint that the rows of these keys, in the generation with this prefix, are read next. The
+    /// processor then waits for their memory at once, and not for one row after the other.
+    fn preload(&self, _prefix: &[u8], _keys: &mut dyn Iterator<Item = &Key>) {}
 
     /// Like [`StateStore::get`], for a row that is about to be replaced, and so not worth caching.
     fn get_once(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {

@@ -20,15 +20,21 @@ mod view;
 
 pub use view::RecentView;
 
-use super::memtable::{Memtable, Row, SortedRows};
+use super::memtable::{self, Memtable, Row, SortedRows};
 use super::{
     CheckpointAdvice, CompactionPacer, CopySpace, Load, MergeStatus, Persist, StateStore,
     StoreError, StoreMemory, WriteBatch, layout,
 };
 use crate::disk::LostFile;
 use bytes::Bytes;
+use flotilla_types::Key;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
+
+/// Fewer keys gain nothing from [`StateStore::preload`].
+const PRELOAD_KEYS_MIN: usize = 8;
+/// More rows would push each other out of the processor's nearer caches.
+const PRELOAD_KEYS_MAX: usize = 256;
 
 const CHECKPOINT_BYTES_DEFAULT: usize = 64 << 20;
 /// A checkpoint is advised when slow scans have read this many together.
@@ -263,6 +269,29 @@ impl<S: StateStore> StateStore for RecentStore<S> {
 
     fn get_recent(&self, key: &[u8]) -> Option<Option<Bytes>> {
         self.read().get(key).map(Row::shared_value)
+    }
+
+    fn preload(&self, prefix: &[u8], keys: &mut dyn Iterator<Item = &Key>) {
+        if keys.size_hint().0 < PRELOAD_KEYS_MIN {
+            return;
+        }
+        let mut row_key = Vec::with_capacity(128);
+        row_key.extend_from_slice(prefix);
+        let mut hashes = [0; PRELOAD_KEYS_MAX];
+        let mut count = 0;
+        for key in keys.take(PRELOAD_KEYS_MAX) {
+            row_key.truncate(prefix.len());
+            layout::put_relative_key(&mut row_key, key.space(), key.as_bytes());
+            hashes[count] = memtable::hash_of(&row_key);
+            count += 1;
+        }
+        // In a loop of their own, the reads of different rows overlap.
+        let layers = self.read();
+        for hash in &hashes[..count] {
+            if !layers.recent.preload(*hash) {
+                layers.written.preload(*hash);
+            }
+        }
     }
 
     fn get_once(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
