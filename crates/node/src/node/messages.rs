@@ -109,7 +109,7 @@ impl Node {
             PeerMessage::Clock { wall } => cx.peers.time.handle_clock(from, wall, cx.now),
             PeerMessage::Heartbeat(mut heartbeat) => {
                 planted_bug!(cx, HeardPeerTrusted, heartbeat.hears_receiver = true);
-                cx.peers.time.handle_heartbeat(from, &heartbeat, cx.now);
+                cx.peers.time.handle_clock(from, heartbeat.wall, cx.now);
                 if let Some(answer) = cx.peers.handle_heartbeat(from, &heartbeat, cx.now) {
                     turn.send(from, answer);
                 }
@@ -120,7 +120,7 @@ impl Node {
             }
             PeerMessage::ClusterTime { report_at, clocks } => {
                 let answer = Relayed { leader: from, clocks, asked: report_at, received: now };
-                cx.peers.time.handle_cluster_time(answer, &cx.config, cx.now);
+                cx.peers.time.handle_cluster_time(answer, &cx.config);
             }
             PeerMessage::Unreachable(nodes) => {
                 cx.peers.handle_unreachable(nodes, &cx.control, &mut turn.effects, cx.now)

@@ -84,11 +84,6 @@ impl Clock {
         }
     }
 
-    pub(super) fn forget_peers(&mut self, now: Instant) {
-        self.peers.expire(|_| false, now);
-        self.relayed = None;
-    }
-
     /// The control leader's last answer, while it is valid.
     pub(super) fn relayed(&self, now: Instant) -> Option<Relayed> {
         self.relayed.filter(|relayed| now.saturating_since(relayed.asked) < RELAYED_TIME)
@@ -122,17 +117,16 @@ impl Clock {
         (clocks.count as usize >= JUDGES_MIN).then_some(offset_ms)
     }
 
-    /// Whether the known clocks show the time, without the help of an earlier one.
-    pub(super) fn shows_time(&self, now: Now, needed: Needed) -> bool {
-        self.summary(now, needed.majority).is_some_and(|clocks| needs_no_more(&clocks, needed))
-    }
-
     /// What a majority of the clocks has reached, unless a slow clock may have set it.
     fn reached(&self, now: Now, needed: Needed) -> Option<u64> {
         let clocks = self.summary(now, needed.majority)?;
+        // A control leader that counts more nodes than this one may still lack clocks.
+        let has_all =
+            clocks.count as usize >= needed.all && clocks.majority as usize == needed.majority;
         let is_credible = match self.last {
             Some(last) => continued(last, now).saturating_sub(clocks.reached.0) <= FALL_BACK_MS_MAX,
-            None => needs_no_more(&clocks, needed),
+            // If all clocks leave a doubt, half of them are wrong, and waiting does not help.
+            None => is_conclusive(&clocks) || has_all,
         };
         is_credible.then_some(clocks.reached.0)
     }
@@ -189,14 +183,6 @@ impl Clock {
         let behind_ms = continued(self.last?, now).saturating_sub(latest);
         (behind_ms > FALL_BACK_MS_MAX).then_some(Timestamp(latest))
     }
-}
-
-/// If all clocks leave a doubt, half of them are wrong, and waiting does not help.
-fn needs_no_more(clocks: &ClockSummary, needed: Needed) -> bool {
-    // A control leader that counts more nodes than this one may still lack clocks.
-    let has_all =
-        clocks.count as usize >= needed.all && clocks.majority as usize == needed.majority;
-    has_all || is_conclusive(clocks)
 }
 
 /// A correct clock has reached the one bound, and a correct clock has not passed the other.

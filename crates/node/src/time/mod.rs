@@ -21,7 +21,6 @@ use crate::turn::event::Now;
 use clock::{Clock, FALL_BACK_MS_MAX, Needed, Relayed};
 use flotilla_control::ControlState;
 use flotilla_protocol::access::TokenHash;
-use flotilla_protocol::heartbeat::Heartbeat;
 use flotilla_protocol::message::ClockSummary;
 use flotilla_types::{IdMap, IdSet, Instant, NodeId, Timestamp, planted_bug};
 use former_time::{SteadyTime, TokenTimes};
@@ -54,6 +53,7 @@ impl NodeTime {
         let needed = self.clocks_needed();
         self.drop_old_clocks(now.instant);
         self.clock.advance(now, needed);
+        self.follow_leap(now);
         let Some(time) = self.clock.recorded(now) else { return };
         self.steady_time.follow(time, now);
         self.token_times.forget_unlisted(control);
@@ -64,14 +64,16 @@ impl NodeTime {
         }
     }
 
-    /// Forgets the clocks of the peers if this node's has leapt since `before`, and returns whether
-    /// it has. Call this with each reading of the clocks.
+    /// Returns whether this node's wall clock has leapt since `before`. Call this with each reading
+    /// of the clocks.
     #[inline]
     pub(crate) fn look_for_leap(&mut self, before: Now, now: Now) -> bool {
-        let Some(leap) = Leap::between(before, now) else { return false };
-        self.leap = Some(leap);
-        self.clock.forget_peers(now.instant);
-        self.settle_leap(now);
+        let Some(step_ms) = leap::step_ms_between(before, now) else { return false };
+        if !self.leap.is_some_and(|last| last.includes_next(now.instant)) {
+            let lag_ms = before.wall.0.saturating_sub(self.current(before).0);
+            self.leap = Some(Leap::new(step_ms, lag_ms, now.instant));
+            self.follow_leap(now);
+        }
         true
     }
 
@@ -80,18 +82,21 @@ impl NodeTime {
         self.leap.is_some_and(|leap| leap.awaits_clocks(now))
     }
 
+    /// Whether the time will probably leap when the silent nodes return.
+    pub(crate) fn is_outdated(&self, now: Instant) -> bool {
+        // One node of two works alone, also after a start.
+        self.leap.is_some_and(|leap| leap.is_undecided(now)) && self.counted.len() > 2
+    }
+
     /// When this node's wall clock last leapt.
     pub(crate) fn leapt_at(&self) -> Instant {
         self.leap.map_or(Instant::ZERO, |leap| leap.at)
     }
 
-    fn settle_leap(&mut self, now: Now) {
-        let needed = self.clocks_needed();
-        if let Some(leap) = &mut self.leap
-            && !leap.is_settled
-        {
-            leap.is_settled = self.clock.shows_time(now, needed);
-        }
+    fn follow_leap(&mut self, now: Now) {
+        let Some(mut leap) = self.leap.filter(|leap| !leap.is_followed()) else { return };
+        leap.note_time(self.current(now), now);
+        self.leap = Some(leap);
     }
 
     /// What the time would be if it had not returned to clocks that may be wrong.
@@ -108,15 +113,10 @@ impl NodeTime {
         self.received_at.insert(from, now.instant);
         if self.counted.contains(&from) {
             self.clock.peers.note(from, wall, now.instant);
-            self.settle_leap(now);
-        }
-    }
-
-    pub(crate) fn handle_heartbeat(&mut self, from: NodeId, heartbeat: &Heartbeat, now: Now) {
-        // Any other one may have waited in a socket during the suspend.
-        let is_answer = heartbeat.echo.is_some_and(|echo| echo.sent_at >= self.leapt_at());
-        if is_answer || !self.awaits_clocks(now.instant) {
-            self.handle_clock(from, heartbeat.wall, now);
+            self.follow_leap(now);
+            if let Some(leap) = &mut self.leap {
+                leap.note_peer_clock(wall, now);
+            }
         }
     }
 
@@ -153,20 +153,11 @@ impl NodeTime {
         self.clock.peers.expire(|_| true, now);
     }
 
-    pub(crate) fn handle_cluster_time(
-        &mut self,
-        mut answer: Relayed,
-        config: &NodeConfig,
-        now: Now,
-    ) {
-        if answer.asked < self.leapt_at() {
-            return;
-        }
+    pub(crate) fn handle_cluster_time(&mut self, mut answer: Relayed, config: &NodeConfig) {
         planted_bug!(config, StaleTime, {
             answer.clocks = self.clock.relayed(answer.received).unwrap_or(answer).clocks;
         });
         self.clock.note_relayed(answer, self.clocks_needed());
-        self.settle_leap(now);
     }
 
     fn clocks_needed(&self) -> Needed {

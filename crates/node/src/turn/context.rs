@@ -77,7 +77,12 @@ impl Context {
 
     /// The time from which a new deadline may count. 0 while it is not known, or may leap.
     pub(crate) fn settled_time(&self) -> Timestamp {
-        if self.awaits_clocks() { Timestamp(0) } else { self.time() }
+        if self.awaits_clocks() { Timestamp(0) } else { self.agreed_time() }
+    }
+
+    /// Like [`Context::time`], but also 0 if this node has woken, and most nodes have not.
+    pub(crate) fn agreed_time(&self) -> Timestamp {
+        if self.peers.time.is_outdated(self.now.instant) { Timestamp(0) } else { self.time() }
     }
 
     /// The time by which a token expires. Clocks that are set back do not extend its life.

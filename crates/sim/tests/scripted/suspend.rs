@@ -4,9 +4,11 @@ use super::driver::{finish, quiet, run_for, start_with_executors};
 use super::{GROUP, leader, seconds};
 use flotilla_api::redis::Value;
 use flotilla_gateway::Gateway;
+use flotilla_node::Event;
 use flotilla_sim::calls::clients::words;
 use flotilla_sim::machine::network::HostNumber;
 use flotilla_sim::world::World;
+use flotilla_types::Outcome;
 use futures_util::future::join_all;
 use std::time::Duration;
 
@@ -101,19 +103,72 @@ fn node_that_reaches_the_leader_before_a_majority_reports_the_right_ttl() {
 }
 
 #[test]
-fn leap_of_the_leader_alone_expires_no_key_and_costs_a_short_wait() {
-    // Beside a dead node, two clocks that differ do not show the time.
-    for (has_dead_node, wait_max) in [(false, Duration::from_millis(200)), (true, seconds(3))] {
+fn ttl_lasts_if_the_clock_of_the_leader_has_stepped_first() {
+    for gap_ms in [10, 300, 1_500, 4_000] {
+        let mut world = cluster(1, 3, Duration::from_millis(1));
+        let host = leader(&world, GROUP).expect("a leader");
+        world.hosts[host].clock.set_wall_offset(NINE_HOURS_MS);
+        // The leader notices its step at once.
+        world.deliver(host, Event::Timer);
+        run_for(&mut world, Duration::from_millis(gap_ms));
+        for host in &mut world.hosts {
+            host.clock.set_wall_offset(NINE_HOURS_MS);
+        }
+        send(&mut world, host, &["SET lock v NX EX 60"]);
+        run_for(&mut world, seconds(50));
+        assert_eq!(send(&mut world, host, &["GET lock"]).0, [Value::bulk("v")], "{gap_ms} ms");
+    }
+}
+
+#[test]
+fn shard_accepts_no_ttl_while_most_nodes_are_still_asleep() {
+    let mut scenario = quiet(3, 1);
+    scenario.replicas = 1;
+    let mut world = start_with_executors(1, scenario);
+    let host = leader(&world, GROUP).expect("a leader");
+    send(&mut world, host, &["HSET hash f v"]);
+    for (number, one) in world.hosts.iter_mut().enumerate() {
+        one.clock.set_wall_offset(NINE_HOURS_MS);
+        if number != host {
+            one.paused_until = world.now + seconds(20);
+        }
+    }
+    run_for(&mut world, seconds(3));
+    let replies = finish(&mut world, host, async |client| {
+        let mut replies = Vec::new();
+        for text in ["SET plain v", "SET lock v EX 60", "HEXPIRE hash 60 FIELDS 1 f"] {
+            replies.extend(client.open().pipeline(vec![words(text)]).await);
+        }
+        replies
+    });
+    let [Ok(Value::Line(_)), Err(Outcome::NotApplied), Ok(Value::Error(_))] = replies[..] else {
+        panic!("{replies:?}")
+    };
+    run_for(&mut world, seconds(20));
+    send(&mut world, host, &["SET lock v EX 60"]);
+    run_for(&mut world, seconds(50));
+    assert_eq!(send(&mut world, host, &["EXISTS plain lock hash"]).0, [Value::Integer(3)]);
+}
+
+#[test]
+fn leaps_of_the_leader_alone_expire_no_key_and_cost_one_short_wait() {
+    // Beside a dead node, two clocks that differ do not show which one is wrong.
+    for has_dead_node in [false, true] {
         let mut world = cluster(1, 3, Duration::from_millis(1));
         let host = leader(&world, GROUP).expect("a leader");
         send(&mut world, host, &["SET old v EX 60"]);
         if has_dead_node {
             world.kill((host + 1) % 3, false);
         }
-        world.hosts[host].clock.set_wall_offset(NINE_HOURS_MS);
-        let (replies, time) = send(&mut world, host, &["GET old", "SETEX new 5 v; GET new"]);
-        assert_eq!(replies, [Value::bulk("v"), Value::bulk("v")]);
-        assert!(time < wait_max, "{time:?}");
+        let mut waited = Duration::ZERO;
+        for leaps in 1..=6 {
+            world.hosts[host].clock.set_wall_offset(leaps * NINE_HOURS_MS);
+            let (replies, time) = send(&mut world, host, &["GET old", "SETEX new 5 v; GET new"]);
+            assert_eq!(replies, [Value::bulk("v"), Value::bulk("v")]);
+            waited += time;
+            run_for(&mut world, seconds(1));
+        }
+        assert!(waited < seconds(3), "{waited:?}");
         run_for(&mut world, seconds(10));
         let (replies, _) = send(&mut world, host, &["GET old", "GET new"]);
         assert_eq!(replies, [Value::bulk("v"), Value::Null]);

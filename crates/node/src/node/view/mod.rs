@@ -132,7 +132,7 @@ impl View<'_> {
 
     /// The time by the clocks of the nodes; 0 while it is not known.
     pub fn time(&self) -> Timestamp {
-        self.cx.time()
+        self.cx.agreed_time()
     }
 
     /// Whether this node's wall clock has just leapt, and the time may follow it.
