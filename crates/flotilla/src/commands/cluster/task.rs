@@ -126,14 +126,11 @@ pub(super) fn plan_text(plan: &[PlannedChange]) -> String {
     };
     for planned in plan {
         let group = planned.shard.map_or_else(|| "control".to_owned(), |shard| shard.to_string());
-        let names =
-            |names: &[String]| if names.is_empty() { "-".to_owned() } else { names.join(", ") };
-        text += &format!(
-            "{group:>7}  {} -> {}  {}\n",
-            names(&planned.from),
-            names(&planned.to),
-            HumanBytes(planned.bytes)
-        );
+        let steps = [("add", &planned.to), ("remove", &planned.from)];
+        let steps = steps.iter().filter(|(_, nodes)| !nodes.is_empty());
+        let steps =
+            Vec::from_iter(steps.map(|(verb, nodes)| format!("{verb} {}", nodes.join(", "))));
+        text += &format!("{group:>7}  {}  {}\n", steps.join("; "), HumanBytes(planned.bytes));
     }
     text
 }

@@ -711,7 +711,10 @@ fn security(facts: &Facts) -> Judgement {
     let problem = (!open.is_empty())
         .then(|| (format!("anyone on the network has full access through {open}"), fix.to_owned()));
     let is_closed = plain_clients(facts).is_none();
-    (problem.into_iter().collect(), is_closed.then(|| "no node is open to the network".to_owned()))
+    (
+        problem.into_iter().collect(),
+        is_closed.then(|| "clients on the network need TLS and a token".to_owned()),
+    )
 }
 
 fn stored_data(facts: &Facts) -> Judgement {

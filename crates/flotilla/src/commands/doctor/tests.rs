@@ -122,7 +122,7 @@ fn healthy_cluster_has_one_line_per_check() {
         "memory: at least 8.00 GiB available",
         "versions: all nodes run 0.9.0 (format 1)",
         "certificates: none expires within a week",
-        "security: no node is open to the network",
+        "security: clients on the network need TLS and a token",
         "rebalancing: on",
         "stored data: no damaged replicas",
     ];
