@@ -477,8 +477,8 @@ pub const RUNS: &[Run] = &[
         about: "applications, a backup and a standby on a bad network, while nodes fail (root, \
                 apps/install)",
         // With this pause, a round of all faults takes about 10 minutes, so each third has three.
-        options: "--duration 90m --nodes 5 --pause 9350ms --tellers 16 --think-time 100ms \
-                  --ballast-keys 20000",
+        options: "--duration 90m --nodes 5 --shards 1 --pause 9350ms --tellers 16 \
+                  --think-time 100ms --ballast-keys 20000",
         kind: Custom(|context, report| Box::pin(soak::run(context, report))),
     },
 ];

@@ -1,13 +1,15 @@
 //! The life of an application, for `cargo xtask soak`. Job queues find their node through Sentinel,
-//! clients transfer money and leave receipts that expire, and a continuous backup feeds a standby.
-//! The nodes are in three zones, 1 ms apart. One at a time fails, falls sick, joins or leaves, so
-//! each shard always has a majority. In the end the site is lost, and the standby is promoted.
+//! clients transfer money and search documents, and a continuous backup feeds a standby. The nodes
+//! are in three zones, 1 ms apart. One at a time fails, falls sick, joins or leaves, so each shard
+//! always has a majority. The cluster begins with three nodes, and grows after the first round of
+//! faults. In the end the site is lost, and the standby is promoted.
 
 mod clients;
 mod faults;
 pub(super) mod impatient;
 mod outages;
 mod pipelines;
+mod searches;
 mod site;
 mod tenant;
 mod trends;
@@ -35,6 +37,7 @@ use futures_util::future::try_join_all;
 use impatient::Impatient;
 use outages::{FailedCommand, RECOVERY_MS};
 use pipelines::Pipelines;
+use searches::Searches;
 use site::Site;
 use std::collections::BTreeMap;
 use std::fs;
@@ -68,6 +71,7 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
     let mut soak = Soak::start(context, report).await?;
     let tenant = Tenant::create(&soak.site, &context.options).await?;
     let mut pipelines = Pipelines::start(&soak.site, context).await?;
+    let mut searches = Searches::create(&soak.site, &context.options).await?;
     let mut impatient: [Impatient; IMPATIENT_CLIENTS] = std::array::from_fn(Impatient::new);
     let (clients, credentials) = (Clients::default(), soak.site.credentials.clone());
     clients.addresses.replace(soak.site.cluster.redis_addresses());
@@ -78,6 +82,7 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
         result = soak.inject(&clients) => report.case("faults", result),
         Err(error) = tenant.run(&clients) => return Err(error),
         Err(error) = pipelines.run(&clients) => return Err(error),
+        Err(error) = searches.run(&clients) => return Err(error),
         Err(error) = try_join_all(writes) => return Err(error),
         Err(error) = trends.record() => return Err(error),
     }
@@ -86,7 +91,7 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
     let timeouts = impatient::timeouts_without_fault(&impatient, &soak.site.outages);
     report.bar(timeouts == 0, format!("{timeouts} writes were given up without a fault"));
     // The figures of a long run matter most if it fails.
-    if let Err(error) = soak.finish(trends, clients.errors.take(), report).await {
+    if let Err(error) = soak.finish(trends, searches, clients.errors.take(), report).await {
         report.faults.push(format!("{error:#}"));
     }
     Ok(())
@@ -152,6 +157,9 @@ impl<'a> Soak<'a> {
                 clients.addresses.replace(addresses.clone());
                 self.transfers.set_addresses(addresses);
             };
+            if self.faults == Fault::ALL.len() {
+                self.site.grow(set_addresses).await?;
+            }
             let fault = Fault::ALL[self.faults % Fault::ALL.len()];
             let starts = self.output_lengths()?;
             if self.site.inject(fault, set_addresses).await? {
@@ -171,11 +179,12 @@ impl<'a> Soak<'a> {
             }
         }
         Ok(format!(
-            "{} in {:.0?}, in turn {:?}; {} hit the node of the job queues",
+            "{} in {:.0?}, in turn {:?}; {} hit the node of the job queues; {} nodes in the end",
             self.faults,
             began.elapsed(),
             Fault::ALL,
-            self.site.faults_of_named_node
+            self.site.faults_of_named_node,
+            self.site.cluster.size()
         ))
     }
 
@@ -229,6 +238,7 @@ impl<'a> Soak<'a> {
     async fn finish(
         mut self,
         trends: Trends,
+        searches: Searches,
         mut errors: Vec<FailedCommand>,
         report: &mut Report,
     ) -> anyhow::Result<()> {
@@ -255,6 +265,7 @@ impl<'a> Soak<'a> {
         report.case("earlier point", self.restore_earlier_point(&ledger).await);
         self.site.cluster.launch_missing().await?;
         report.case("primary", check(&self.site.cluster, &ledger, now_ms(), options).await);
+        report.case("searches", searches.finish(self.site.cluster.redis_addresses()[0]).await);
         report.add_faults([self.site.cluster.stop(), self.standby.stop()].concat());
         Ok(())
     }

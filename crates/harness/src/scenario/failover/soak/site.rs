@@ -1,5 +1,5 @@
 //! The primary of the long run, and its faults. Each node has a *machine*: a network namespace and
-//! a memory cgroup. One more machine is vacant, for the next node that joins.
+//! a memory cgroup. At least one more machine is vacant, for the next node that joins.
 
 use super::faults::{FLAP_TIME, Fault};
 use super::outages::{Outages, VERDICT_MS_MAX};
@@ -18,9 +18,11 @@ use flotilla_local_cluster::cluster::Cluster;
 use flotilla_local_cluster::follower::now_ms;
 use flotilla_local_cluster::operator::POLL_INTERVAL;
 use flotilla_local_cluster::polling::{poll, wait_for};
+use flotilla_protocol::status::ClusterStatus;
 use flotilla_types::Rng;
 use serde_json::json;
 use std::cell::RefCell;
+use std::collections::VecDeque;
 use std::fs;
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -28,6 +30,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 const SENTINEL_PORT: u16 = 26379;
+const FIRST_NODES: usize = 3;
 const BETWEEN_ZONES: Shape = Shape::round_trip_ms(1);
 
 /// The fields are in the order in which they must be dropped.
@@ -41,7 +44,8 @@ pub(super) struct Site<'a> {
     pub(super) processes: Rc<RefCell<Vec<u32>>>,
     context: &'a RunContext,
     machines: Vec<NodeSpec>,
-    vacant: usize,
+    /// The next node takes the first.
+    vacant: VecDeque<usize>,
     names_used: usize,
     rng: Rng,
     disks: Vec<SlowCalls>,
@@ -54,7 +58,7 @@ pub(super) struct Site<'a> {
 impl<'a> Site<'a> {
     pub(super) async fn start(context: &'a RunContext) -> anyhow::Result<Site<'a>> {
         let options = &context.options;
-        ensure!(options.nodes >= 3, "--nodes must be at least 3");
+        ensure!(options.nodes >= FIRST_NODES, "--nodes must be at least {FIRST_NODES}");
         let parent = OwnCgroup::find()?;
         let networks = Rc::new(Networks::create(options.nodes + 1)?);
         let router = Router::create(&networks, options.seed)?;
@@ -79,7 +83,7 @@ impl<'a> Site<'a> {
             options.set_threads(spec);
         }
         machines[0].flags.extend(options.shards.map(|count| format!("--shards={count}").into()));
-        let mut cluster = Cluster::start(&context.binary, machines[..options.nodes].into()).await?;
+        let mut cluster = Cluster::start(&context.binary, machines[..FIRST_NODES].into()).await?;
         cluster.secure().await?;
         let user = json!({"name": "app", "read": [""], "write": [""], "databases": [0]});
         let token = cluster.create_user(&user).await?;
@@ -94,8 +98,8 @@ impl<'a> Site<'a> {
             faults_of_named_node: 0,
             context,
             machines,
-            vacant: options.nodes,
-            names_used: options.nodes,
+            vacant: (FIRST_NODES..=options.nodes).collect(),
+            names_used: FIRST_NODES,
             rng: Rng::new(options.seed),
             disks,
             router,
@@ -144,12 +148,32 @@ impl<'a> Site<'a> {
         set_addresses(self.cluster.redis_addresses());
         self.cluster.launch_missing().await?;
         self.processes.replace(self.cluster.process_ids());
-        if fault != Fault::OneWay && machine != self.vacant {
+        if fault != Fault::OneWay && !self.vacant.contains(&machine) {
             // A verdict closes connections, also just after the end of its cause.
             let is_sick = fault.is_sickness() || self.nodes_with_verdicts().await?.contains(&node);
             self.outages.end(address, now_ms().max(if is_sick { verdict_by_ms } else { 0 }));
         }
         Ok(was_named)
+    }
+
+    /// Adds the nodes up to `--nodes`. That is not a fault, so it excuses no error.
+    pub(super) async fn grow(
+        &mut self,
+        set_addresses: impl Fn(Vec<SocketAddr>),
+    ) -> anyhow::Result<()> {
+        let options = &self.context.options;
+        for _ in FIRST_NODES..options.nodes {
+            self.add_node(None).await?;
+            set_addresses(self.cluster.redis_addresses());
+        }
+        self.processes.replace(self.cluster.process_ids());
+        let is_spread = |status: &ClusterStatus| {
+            status.is_settled() && status.members().all(|node| node.replicas > 0)
+        };
+        let mut operator = self.cluster.operator();
+        let status = operator.wait_until(options.settle_time_max, is_spread);
+        log(format!("{} nodes have {} shards", options.nodes, status.await?.shards.len()));
+        Ok(())
     }
 
     async fn choose_victim(&mut self, fault: Fault) -> anyhow::Result<usize> {
@@ -216,7 +240,7 @@ impl<'a> Site<'a> {
             }
             Fault::Replace => {
                 self.remove_node(node).await?;
-                self.vacant = machine;
+                self.vacant.push_back(machine);
             }
             Fault::Lose => {
                 let lost = self.cluster.spec(node).clone();
@@ -225,7 +249,7 @@ impl<'a> Site<'a> {
                 fs::remove_dir_all(lost.data_dir)?;
                 sleep(time).await;
                 self.add_node(Some(&lost.name)).await?;
-                self.vacant = machine;
+                self.vacant.push_back(machine);
             }
         }
         Ok(())
@@ -258,7 +282,8 @@ impl<'a> Site<'a> {
 
     async fn add_node(&mut self, dead_node: Option<&str>) -> anyhow::Result<()> {
         self.names_used += 1;
-        let mut spec = self.machines[self.vacant].clone();
+        let machine = self.vacant.pop_front().expect("one machine is vacant");
+        let mut spec = self.machines[machine].clone();
         spec.name = format!("n{}", self.names_used);
         spec.data_dir.set_file_name(&spec.name);
         spec.output = spec.data_dir.with_extension("output");
