@@ -93,6 +93,7 @@ fn check_redis(
         advertised,
         requires_tls: !settings.allows_plain(address),
         has_cluster_commands: settings.resp_cluster.unwrap_or(true),
+        has_strict_ping: settings.strict_ping.unwrap_or(false),
         sentinel: None,
     }))
 }

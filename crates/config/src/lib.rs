@@ -124,6 +124,7 @@ pub struct RedisConfig {
     pub advertised: Option<String>,
     pub requires_tls: bool,
     pub has_cluster_commands: bool,
+    pub has_strict_ping: bool,
     pub sentinel: Option<SentinelConfig>,
 }
 

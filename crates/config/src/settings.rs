@@ -149,6 +149,12 @@ pub struct Settings {
     #[arg(default_missing_value = "true", value_parser = BoolishValueParser::new())]
     #[arg(help_heading = CLIENTS)]
     pub resp_cluster: Option<bool>,
+    /// Let PING fail, and INFO and ROLE deny the role of master, while the node has reached no
+    /// leader for 5 s or a restore is in progress. For load balancers [default: false].
+    #[arg(long, env = "FLOTILLA_STRICT_PING", num_args = 0..=1, require_equals = true)]
+    #[arg(default_missing_value = "true", value_parser = BoolishValueParser::new())]
+    #[arg(help_heading = CLIENTS)]
+    pub strict_ping: Option<bool>,
     /// The master name that Sentinel clients ask for [default: mymaster].
     #[arg(long, value_name = "NAME", env = "FLOTILLA_SENTINEL_MASTER_NAME", help_heading = CLIENTS)]
     pub sentinel_master_name: Option<String>,

@@ -3,13 +3,14 @@
 use crate::{MASTER_NAME_DEFAULT, ServerConfig};
 
 /// Each with its default.
-pub const SHARED_SETTINGS: [(&str, &str); 8] = [
+pub const SHARED_SETTINGS: [(&str, &str); 9] = [
     ("insecure", "false"),
     ("require-credentials", "false"),
     ("scripts", "all"),
     ("value-bytes-max", "8388608"),
     ("replace-after", "300s"),
     ("resp-cluster", "true"),
+    ("strict-ping", "false"),
     ("sentinel-master-name", MASTER_NAME_DEFAULT),
     ("sentinel-replicas", "true"),
 ];
@@ -28,6 +29,7 @@ impl ServerConfig {
         }
         if let Some(redis) = &self.redis {
             settings.push(("resp-cluster", redis.has_cluster_commands.to_string()));
+            settings.push(("strict-ping", redis.has_strict_ping.to_string()));
             if let Some(sentinel) = &redis.sentinel {
                 settings.push(("sentinel-master-name", sentinel.master_name.clone()));
                 settings.push(("sentinel-replicas", sentinel.lists_replicas.to_string()));

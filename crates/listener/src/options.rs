@@ -42,6 +42,8 @@ pub struct ListenerOptions {
     pub scripts: Scripts,
     /// Whether Redis clients may use `CLUSTER`.
     pub has_cluster_commands: bool,
+    /// Whether the health checks of Redis clients fail while the node serves no key.
+    pub has_strict_ping: bool,
     pub memory: MemoryBudget,
     /// Longer values get 413.
     pub value_bytes_max: usize,
@@ -76,6 +78,7 @@ impl Default for ListenerOptions {
             old_tokens: Arc::default(),
             scripts: Scripts::default(),
             has_cluster_commands: true,
+            has_strict_ping: false,
             memory: MemoryBudget::default(),
             value_bytes_max: VALUE_BYTES_DEFAULT_MAX,
             connections_max: 16_384,

@@ -7,8 +7,8 @@
 //! Only a compact cluster lists the nodes that lead nothing as replicas. Many clients forget the
 //! nodes that a map lacks, and could not find the successor of its only primary.
 
-use crate::RedisServer;
 use crate::operator::{settings, statistics};
+use crate::{RedisServer, health};
 use flotilla_api::redis::Value;
 use flotilla_commands::ServerCommand;
 use flotilla_redis::info_text::{host_and_port, lines, long_id};
@@ -98,7 +98,8 @@ fn cluster_info(server: &RedisServer) -> Value {
         .map(|(_, slots)| slots.width())
         .sum();
     let known = nodes + replicas + lines_of_unreachable(server).len();
-    let state = if served > 0 { "ok" } else { "fail" };
+    let is_serving = served > 0 && health::reported_outage(server).is_none();
+    let state = if is_serving { "ok" } else { "fail" };
     let failed = SLOT_COUNT - served;
     Value::Text(lines(&format!(
         "cluster_state:{state} cluster_slots_assigned:{SLOT_COUNT} cluster_slots_ok:{served} \

@@ -10,6 +10,7 @@
 //! | `surplus` | connections over the limit, for administrators |
 //! | `access` | the user of a connection |
 //! | `info`, `role` | `CLUSTER`; whether a client sees a master |
+//! | `health` | whether the node serves any key, for `PING` and `INFO` |
 //! | `operator` | `CLIENT LIST`, `MONITOR`, `SLOWLOG`, `INFO`, `CONFIG` |
 //! | `sentinel` | a second listener, where clients ask for a live node |
 #![allow(clippy::disallowed_methods, reason = "this crate uses clocks, files and threads")]
@@ -18,6 +19,7 @@ mod access;
 mod activity;
 mod backlog;
 mod connection;
+mod health;
 mod info;
 mod input;
 mod operator;
@@ -46,6 +48,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::rc::Rc;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 use tokio::net::TcpStream;
@@ -62,6 +65,8 @@ pub struct RedisShared {
     commands: OnceLock<Arc<Shared>>,
     tools: SharedTools,
     sentinel: OnceLock<Arc<Sentinel>>,
+    /// The last result of [`health::watch_restores`].
+    was_restoring: AtomicBool,
     since: Instant,
     /// 40 hexadecimal digits, new at each start.
     run_id: String,
@@ -97,6 +102,7 @@ impl RedisShared {
             tools: SharedTools::new(options.memory.tool_bytes()),
             advertised,
             options,
+            was_restoring: AtomicBool::new(false),
             since: Instant::now(),
             run_id: (0..40).map(|_| format!("{:x}", rng.below(16))).collect(),
         })
@@ -138,10 +144,11 @@ impl RedisShared {
             spawn_in(&mut tasks, Box::pin(commands.blocked().clone().watch_keys(gateway.clone())));
             let sender = Rc::clone(&server);
             spawn_in(&mut tasks, Box::pin(async move { sender.service.send_batches().await }));
-            // The first thread receives messages and counts deadlines for all.
+            // The first thread receives messages, counts deadlines and watches restores for all.
             if is_first {
                 spawn_in(&mut tasks, Box::pin(commands.subscribers().clone().run(gateway)));
                 spawn_in(&mut tasks, Box::pin(operator::count_on_demand(Rc::clone(&server))));
+                spawn_in(&mut tasks, Box::pin(health::watch_restores(Rc::clone(&server))));
             }
             queue.serve(server).await;
         })

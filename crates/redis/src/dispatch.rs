@@ -128,6 +128,9 @@ impl Session<'_> {
         if self.protocol == Protocol::Resp2 && !self.subscriptions.is_empty() {
             parsed = pubsub::restrict(command, words, parsed)?;
         }
+        if command.has(Flags::PING) {
+            self.check_ping(&parsed)?;
+        }
         self.count(command, &parsed);
         if self.needs_record(&parsed) {
             parsed = Parsed::NeedsExecutor;

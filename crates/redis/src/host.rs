@@ -1,6 +1,6 @@
 //! What a connection needs from the server, or from the simulation.
 
-use crate::{Interruption, Replies, Session, TrackingStatus, UnreadProbe};
+use crate::{Interruption, Outage, Replies, Session, TrackingStatus, UnreadProbe};
 use bytes::Bytes;
 use flotilla_api::redis::{Protocol, Value};
 use flotilla_commands::{
@@ -154,6 +154,11 @@ pub trait Tools {
     /// Whether `CLUSTER` describes the nodes. Otherwise it fails, as on a single Redis server.
     fn has_cluster_commands(&self) -> bool {
         true
+    }
+
+    /// Why `PING` must fail. `None` unless the node has `--strict-ping`.
+    fn reported_outage(&self) -> Option<Outage> {
+        None
     }
 
     /// The bytes that have arrived behind a command that is about to run alone.

@@ -13,6 +13,7 @@
 //! | `command_memory`, `held_memory` | count running commands; incomplete and queued ones |
 //! | `session`, `rights` | the state of a connection; what its user may do |
 //! | `dispatch` | checks a command, and passes it to one of the following modules |
+//! | `outage` | when `PING` fails |
 //! | `pipeline` | runs consecutive commands together |
 //! | `batches` | the gets and sets that connections share |
 //! | `multi` | `MULTI`, `EXEC` and `WATCH` |
@@ -49,6 +50,7 @@ pub mod info_text;
 mod keyspace;
 pub mod known_clients;
 mod multi;
+mod outage;
 mod pipeline;
 mod presence;
 mod pubsub;
@@ -71,6 +73,7 @@ pub use event_setting::encode_event_setting;
 pub use host::{
     DEFAULT_USER, NO_PLACE, Node, Status, Tools, Transport, TransportError, Turn, User,
 };
+pub use outage::Outage;
 pub use replies::Replies;
 pub use script_cache::ScriptCache;
 pub use service::{Service, Settings, Shared};

@@ -1,7 +1,7 @@
 //! What the connections of one thread count.
 
-use crate::NO_PLACE;
 use crate::dispatch::EXEC_ABORT;
+use crate::{NO_PLACE, Outage};
 use flotilla_api::redis::OUTCOME_UNKNOWN;
 use flotilla_types::{Counter, Histogram};
 
@@ -34,6 +34,10 @@ pub struct Stats {
 impl Stats {
     /// The text decides, because the errors of executors and other nodes arrive only as text.
     pub(crate) fn count_error(&self, reply: &str) {
+        // Otherwise the load balancer of a standby would cause the alert for failed commands.
+        if Outage::is_reported_by(reply) {
+            return;
+        }
         let cause = reply.strip_prefix(EXEC_ABORT).unwrap_or(reply);
         match FAILURE_KINDS.iter().position(|(start, _)| cause.starts_with(start)) {
             Some(kind) => {

@@ -130,6 +130,16 @@ impl NodeHandle {
         self.with_node(|node| node.view().is_ready())
     }
 
+    /// Whether this node has reached the leader of any group in the last seconds.
+    pub fn has_reached_a_leader(&self) -> bool {
+        self.with_node(|node| node.view().has_reached_a_leader())
+    }
+
+    /// Whether a restore has closed all shards that have a replica here. `None` without any.
+    pub fn is_restoring(&self) -> Option<bool> {
+        self.with_node(|node| node.view().is_restoring())
+    }
+
     /// Whether the control group's leader has been silent for some seconds.
     pub fn is_lost(&self) -> bool {
         self.with_node(|node| node.view().is_lost())

@@ -62,6 +62,8 @@ disruptionBudget:
 redis:
   # true for Redis Cluster clients. Otherwise each node presents itself as a single server.
   cluster: false
+  # true lets PING fail while a node serves no key, for a load balancer that checks the Redis port.
+  strictPing: false
   sentinelMasterName: mymaster
 
 auth:

@@ -47,6 +47,14 @@ impl Shards {
             .any(|node| cx.is_reachable(node))
     }
 
+    /// `None` if no replica here has the data of a shard with slots.
+    pub(crate) fn are_all_restoring(&self, cx: &Context) -> Option<bool> {
+        let replicas = cx.slots.iter().filter_map(|(shard, _)| self.replicas.get(&shard.group()));
+        let mut with_data = replicas.filter(|replica| replica.is_initialized()).peekable();
+        with_data.peek()?;
+        Some(with_data.all(|replica| replica.is_restoring()))
+    }
+
     /// Whether the log has a line that this group has no leader.
     pub(crate) fn has_reported_outage(&self, group: GroupId) -> bool {
         self.outages.is_reported(group)

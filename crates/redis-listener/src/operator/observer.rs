@@ -7,7 +7,7 @@ use super::Listed;
 use super::monitor::Monitor;
 use super::slow_log::{Run, Sample};
 use crate::role::Greeting;
-use crate::{RedisServer, info, role};
+use crate::{RedisServer, health, info, role};
 use bytes::Bytes;
 use flotilla_api::redis::Value;
 use flotilla_commands::{
@@ -15,7 +15,7 @@ use flotilla_commands::{
 };
 use flotilla_redis::known_clients::{Need, is_direct_greeting};
 use flotilla_redis::sentinel::Role;
-use flotilla_redis::{Status, Tools, UnreadProbe, User};
+use flotilla_redis::{Outage, Status, Tools, UnreadProbe, User};
 use flotilla_types::{KeyAccess, KeyRange, Rights, Space};
 use futures_util::future::LocalBoxFuture;
 use std::cell::Cell;
@@ -72,6 +72,14 @@ impl<'a> Observer<'a> {
                 self.listed.dismiss();
             }
         }
+    }
+
+    /// Health checks also look for the role of master. A client that needs one master remembers
+    /// the role from its greeting, so it would not write for a minute after the outage.
+    fn denies_master_role(&self, call: &ServerCommand) -> bool {
+        matches!(call, ServerCommand::Role | ServerCommand::Info(_))
+            && self.greeting.get() == Greeting::Other
+            && self.reported_outage().is_some()
     }
 
     fn note_accepted(
@@ -134,7 +142,11 @@ impl Tools for Observer<'_> {
             |rights: &&Rights| rights.allows_names(KeyAccess::Read, &KeyRange::default());
         let visible = user.rights().filter(may_read_all).map(|rights| rights.databases);
         Box::pin(async move {
-            let role = role::role_in(&call, &self.listed, self.server).await;
+            let role = if self.denies_master_role(&call) {
+                Role::ReplicaOf(None)
+            } else {
+                role::role_in(&call, &self.listed, self.server).await
+            };
             // It ignores the flags of replicas, and reads from each that completes its greeting.
             if self.listed.details().uses_all_nodes() {
                 let sentinel = self.server.shared.sentinel.get();
@@ -166,6 +178,10 @@ impl Tools for Observer<'_> {
     fn has_cluster_commands(&self) -> bool {
         // StackExchange.Redis would connect to all nodes, and send its commands to them in turns.
         self.server.options.has_cluster_commands && self.greeting.get() == Greeting::Other
+    }
+
+    fn reported_outage(&self) -> Option<Outage> {
+        health::reported_outage(self.server)
     }
 
     /// The greeting asks for the role before it reads the tie-breaker.

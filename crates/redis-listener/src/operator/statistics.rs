@@ -3,7 +3,7 @@
 use super::expiring::Counted;
 use super::key_count::INFO_TIME_MAX;
 use super::{Baseline, lock};
-use crate::RedisServer;
+use crate::{RedisServer, health};
 use bytes::Bytes;
 use flotilla_api::redis::Value;
 use flotilla_commands::{Command, Module, SubscriptionKind};
@@ -66,8 +66,7 @@ pub(crate) fn info(
         ("Server", &|| identity(server)),
         ("Clients", &|| clients(&metrics, server)),
         ("Memory", &|| memory(server) + &sizes(&databases())),
-        // The Raft log is an append-only file.
-        ("Persistence", &|| "loading:0 aof_enabled:1".to_owned()),
+        ("Persistence", &|| persistence(server)),
         ("Stats", &|| {
             totals(&metrics, &baseline.metrics)
                 + &expiry(&expiring, &baseline, server)
@@ -133,6 +132,12 @@ fn memory(server: &RedisServer) -> String {
     let sizes = sizes.map(|(name, bytes)| format!("{name}:{bytes} {name}_human:{}", human(bytes)));
     let scripts = server.service.shared().scripts().count();
     format!("{} maxmemory_policy:noeviction number_of_cached_scripts:{scripts}", sizes.join(" "))
+}
+
+/// The Raft log is an append-only file.
+fn persistence(server: &RedisServer) -> String {
+    let loading = u8::from(health::is_restoring(server));
+    format!("loading:{loading} aof_enabled:1")
 }
 
 fn sizes(databases: &[DatabaseStatus]) -> String {

@@ -173,6 +173,7 @@ impl Listeners {
     fn accept_redis(&mut self, socket: RedisSocket, id: NodeId, rng: &mut Rng) -> Vec<RedisStart> {
         let options = ListenerOptions {
             has_cluster_commands: socket.has_cluster_commands,
+            has_strict_ping: socket.has_strict_ping,
             ..self.options.with_tls_required(socket.requires_tls)
         };
         let mut accept = AcceptLoop::new(Arc::clone(&self.admission), &options);

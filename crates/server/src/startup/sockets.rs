@@ -28,6 +28,7 @@ pub(super) struct RedisSocket {
     pub(super) advertised: String,
     pub(super) requires_tls: bool,
     pub(super) has_cluster_commands: bool,
+    pub(super) has_strict_ping: bool,
     pub(super) sentinel: Option<SentinelSocket>,
 }
 
@@ -63,6 +64,7 @@ fn bind_redis(config: &ServerConfig) -> Result<Option<RedisSocket>, BindError> {
         advertised,
         requires_tls: redis.requires_tls,
         has_cluster_commands: redis.has_cluster_commands,
+        has_strict_ping: redis.has_strict_ping,
         sentinel: sentinel.transpose()?,
     }))
 }

@@ -12,6 +12,7 @@ mod databases;
 mod documents;
 mod events;
 mod figures;
+mod health_checks;
 mod many_keys;
 mod operator;
 mod pipelines;

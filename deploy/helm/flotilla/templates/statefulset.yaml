@@ -89,6 +89,9 @@ spec:
             {{- end }}
             - {name: FLOTILLA_HOST_NAMES, value: {{ include "flotilla.hostNames" . | quote }}}
             - {name: FLOTILLA_RESP_CLUSTER, value: {{ quote .Values.redis.cluster }}}
+            {{- if .Values.redis.strictPing }}
+            - {name: FLOTILLA_STRICT_PING, value: "true"}
+            {{- end }}
             - name: FLOTILLA_SENTINEL_MASTER_NAME
               value: {{ quote .Values.redis.sentinelMasterName }}
             - {name: FLOTILLA_REQUIRE_CREDENTIALS, value: "true"}

@@ -183,15 +183,25 @@ impl View<'_> {
         if self.cx.is_shutting_down || !self.shards.has_caught_up(self.cx) {
             return false;
         }
-        let now = self.cx.now.instant;
-        if now < self.cx.started + JOIN_TIME {
+        if self.cx.now.instant < self.cx.started + JOIN_TIME {
             let is_led = |group: &GroupId| {
                 self.leader_of(*group).is_some_and(|node| self.is_reachable(node))
             };
             return self.cx.control.groups.keys().all(is_led);
         }
-        self.shards.reaches_a_leader(self.cx)
-            || self.router.leader_reached_at().is_some_and(|at| now < at + NO_LEADER_TIME_MAX)
+        self.has_reached_a_leader()
+    }
+
+    /// Whether this node has reached the leader of any group within [`NO_LEADER_TIME_MAX`].
+    pub fn has_reached_a_leader(&self) -> bool {
+        let now = self.cx.now.instant;
+        self.router.leader_reached_at().is_some_and(|at| now < at + NO_LEADER_TIME_MAX)
+            || self.shards.reaches_a_leader(self.cx)
+    }
+
+    /// Whether a restore has closed all shards that have a replica here. `None` without any.
+    pub fn is_restoring(&self) -> Option<bool> {
+        self.shards.are_all_restoring(self.cx)
     }
 
     /// The verdict on a node. Voters of the control group also know findings without a verdict.
