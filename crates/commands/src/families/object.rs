@@ -22,8 +22,8 @@ commands! {
         "object|refcount", 3, KEY, [READ_ONLY, READS_PART], "key",
             "Returns 1: keys do not share values",
             Run(|cx, a| describe(cx, a, |_, _| Ok(Value::Integer(1))));
-        "object|idletime", 3, KEY, [READ_ONLY], "key",
-            "Fails: reads are not tracked", Run(|cx, a| describe(cx, a, not_tracked));
+        "object|idletime", 3, KEY, [READ_ONLY, READS_PART], "key",
+            "Returns 0: reads are not tracked", Run(|cx, a| describe(cx, a, idle_time));
         "object|freq", 3, KEY, [READ_ONLY], "key",
             "Fails: reads are not tracked", Run(|cx, a| describe(cx, a, not_tracked));
         "object|help", 2, NONE, [HELP], "",
@@ -67,10 +67,13 @@ fn encoding(key: &Key, row: &Row) -> Result<Value, Stop> {
     }))
 }
 
+/// Browsers of keys ask for it without a fallback. With 0, no tool deletes a key as unused.
+fn idle_time(_: &Key, _: &Row) -> Result<Value, Stop> {
+    Ok(Value::Integer(0))
+}
+
 fn not_tracked(_: &Key, _: &Row) -> Result<Value, Stop> {
-    Err(Stop::error(
-        "idle time and access frequency are not tracked: see `flotilla cluster hot-keys`",
-    ))
+    Err(Stop::error("access frequency is not tracked: see `flotilla cluster hot-keys`"))
 }
 
 fn usage(cx: &mut Context, arguments: &Arguments) -> Result<Value, Stop> {
