@@ -5,6 +5,7 @@
 mod advice;
 mod docker;
 mod kubernetes;
+mod load_balancer;
 mod monitoring;
 mod name_server;
 mod names;

@@ -1,6 +1,6 @@
 //! What the health checks of Redis clients see, with and without `--strict-ping`.
 
-use super::{Client, start_with};
+use super::Client;
 use crate::servers::{Server, config, on_one_thread, start};
 use flotilla_config::Settings;
 use std::path::Path;
@@ -21,12 +21,6 @@ async fn connect(server: &Server) -> Client {
     Client::open(address.parse().expect("an address")).await
 }
 
-/// A node that only forwards requests.
-fn without_replicas(settings: &mut Settings, first: &Server) {
-    settings.join = Some(first.url());
-    settings.weight = Some(0);
-}
-
 async fn expect_healthy(client: &mut Client) {
     client.ask_until("PING", "+PONG").await;
     client.expect("ROLE -> *3 $6 master").await;
@@ -44,28 +38,33 @@ async fn expect_outage(client: &mut Client, error: &str) {
     assert!(client.ask("CLUSTER INFO").await.contains("cluster_state:fail"));
 }
 
-#[test]
-fn strict_checks_fail_without_a_leader_except_for_subscribers() {
-    on_one_thread(async |directory| {
-        let (first, _) = start_with(&directory.path().join("1"), |_| ()).await;
-        let join = |settings: &mut Settings| without_replicas(settings, &first);
-        let (strict, mut probe) = start_node(&directory.path().join("2"), join).await;
-        let (lenient, mut liveness) = start_node(&directory.path().join("3"), |settings| {
-            join(settings);
-            settings.strict_ping = None;
-        })
-        .await;
-        expect_healthy(&mut probe).await;
-        let mut subscribers = [connect(&strict).await, connect(&strict).await];
-        subscribers[0].expect("SUBSCRIBE news -> *3").await;
-        subscribers[1].expect("HELLO 3 -> %\nSUBSCRIBE news -> >3").await;
+/// Returns a node whose only peer has stopped, and two of its subscribers.
+async fn lose_majority(directory: &Path, strict_ping: Option<bool>) -> (Server, [Client; 2]) {
+    let (first, _) = start_node(&directory.join("1"), |_| ()).await;
+    let (second, mut client) = start_node(&directory.join("2"), |settings| {
+        settings.join = Some(first.url());
+        settings.strict_ping = strict_ping;
+    })
+    .await;
+    expect_healthy(&mut client).await;
+    let mut subscribers = [client, connect(&second).await];
+    subscribers[0].expect("SUBSCRIBE news -> *3").await;
+    subscribers[1].expect("HELLO 3 -> %\nSUBSCRIBE news -> >3").await;
+    second.ask_until(200, "GET", "/readyz", "").await;
+    first.stop().await;
+    (second, subscribers)
+}
 
-        first.stop().await;
-        expect_outage(&mut probe, "-MASTERDOWN ").await;
+#[test]
+fn only_strict_checks_fail_without_a_leader_and_never_for_subscribers() {
+    on_one_thread(async |directory| {
+        let (lenient, _) = lose_majority(&directory.path().join("lenient"), None).await;
+        let (strict, mut subscribers) = lose_majority(directory.path(), Some(true)).await;
+        expect_outage(&mut connect(&strict).await, "-MASTERDOWN ").await;
         subscribers[0].expect("PING -> *2 $4 pong").await;
         subscribers[1].expect("PING -> +PONG").await;
-        lenient.ask_until(503, "GET", "/readyz", "").await;
-        liveness.expect("PING -> +PONG\nROLE -> *3 $6 master").await;
+        // This node has been without a leader for longer.
+        connect(&lenient).await.expect("PING -> +PONG\nROLE -> *3 $6 master").await;
         tokio::join!(strict.stop(), lenient.stop());
     });
 }
@@ -73,8 +72,13 @@ fn strict_checks_fail_without_a_leader_except_for_subscribers() {
 #[test]
 fn restore_shows_in_info_and_fails_strict_checks_also_without_replicas() {
     on_one_thread(async |directory| {
-        let (first, mut with_replicas) = start_node(&directory.path().join("1"), |_| ()).await;
-        let join = |settings: &mut Settings| without_replicas(settings, &first);
+        let one_replica = |settings: &mut Settings| settings.replicas = Some(1);
+        let (first, mut with_replicas) = start_node(&directory.path().join("1"), one_replica).await;
+        // With this weight, a node gets no replica.
+        let join = |settings: &mut Settings| {
+            settings.join = Some(first.url());
+            settings.weight = Some(1);
+        };
         let (strict, mut forwarding) = start_node(&directory.path().join("2"), join).await;
         let (lenient, mut liveness) = start_node(&directory.path().join("3"), |settings| {
             join(settings);
