@@ -51,6 +51,7 @@ async fn reads_deletes_and_pops_of_a_pipeline_do_not_fail_with_its_puts() {
         assert!(Instant::now() < deadline, "puts are not refused");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
+    assert!(run(&[&["INFO", "persistence"]]).await.contains("aof_last_write_status:err"));
     let replies =
         run(&[&["SET", "{a}old", "w"], &["GET", "{a}old"], &["DEL", "{a}old"], &["GET", "{a}old"]])
             .await;

@@ -13,6 +13,10 @@ pub fn peak_resident_bytes() -> Option<u64> {
     size_of(&std::fs::read_to_string("/proc/self/status").ok()?, "VmHWM:")
 }
 
+pub fn swapped_bytes() -> Option<u64> {
+    size_of(&std::fs::read_to_string("/proc/self/status").ok()?, "VmSwap:")
+}
+
 /// User time and system time.
 pub fn own_cpu_times() -> Option<[Duration; 2]> {
     cpu_times(&std::fs::read_to_string("/proc/self/stat").ok()?)

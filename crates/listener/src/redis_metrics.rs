@@ -18,6 +18,8 @@ pub struct RedisMetrics {
     pub sent_bytes: Counter,
     pub error_replies: Counter,
     pub commands_per_second: Counter,
+    pub received_bytes_per_second: Counter,
+    pub sent_bytes_per_second: Counter,
     pub by_command: ByCommand,
     pub without_credentials: Counter,
 }
@@ -108,6 +110,8 @@ impl Summable for RedisMetrics {
         self.sent_bytes.add(other.sent_bytes.get());
         self.error_replies.add(other.error_replies.get());
         self.commands_per_second.add(other.commands_per_second.get());
+        self.received_bytes_per_second.add(other.received_bytes_per_second.get());
+        self.sent_bytes_per_second.add(other.sent_bytes_per_second.get());
         for (sum, part) in self.by_command.0.iter().zip(&other.by_command.0) {
             sum.calls.add(part.calls.get());
             sum.nanos.add(part.nanos.get());

@@ -31,27 +31,17 @@ struct ListedNode {
     port: i64,
 }
 
-/// `visible` has the databases of a user who may count their keys.
+/// `visible` has the databases of the user. As in the metrics, its prefixes do not matter.
 pub(super) async fn run(
     call: ServerCommand,
     role: Role,
-    visible: Option<DatabaseSet>,
+    visible: DatabaseSet,
     server: &RedisServer,
 ) -> Value {
     match call {
         ServerCommand::Info(sections) => {
-            let keys = if visible.is_some() {
-                statistics::count_keys(&sections, server).await
-            } else {
-                None
-            };
-            statistics::info(
-                &sections,
-                keys,
-                visible.unwrap_or(DatabaseSet::of(&[])),
-                &role,
-                server,
-            )
+            let keys = statistics::count_keys(&sections, server).await;
+            statistics::info(&sections, keys, visible, &role, server)
         }
         ServerCommand::Config(patterns) => settings::get(&patterns, server),
         ServerCommand::Role => crate::role::describe(&role),

@@ -42,8 +42,7 @@ use flotilla_redis::sentinel::Sentinel;
 use flotilla_redis::{Settings, Shared, Subscribers};
 use flotilla_runtime::handle::NodeHandle;
 use flotilla_types::{Pool, Rng};
-use operator::SharedTools;
-use operator::statistics::Rate;
+use operator::{Rates, SharedTools};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -87,7 +86,7 @@ struct RedisServer {
     open: RefCell<BTreeMap<u64, Rc<Activity>>>,
     /// The number of sweeps so far: a cheap clock.
     sweeps: Cell<u32>,
-    rate: Rate,
+    rates: Rates,
     /// While it stops or awaits its removal: the sweep that ends all waits of connections.
     last_sweep: Cell<Option<u32>>,
     /// Each sweep since this one has found the node cut off.
@@ -133,7 +132,7 @@ impl RedisShared {
                 backlogs: self.options.unread.redis_backlogs.clone(),
                 open: RefCell::default(),
                 sweeps: Cell::new(0),
-                rate: Rate::default(),
+                rates: Rates::default(),
                 last_sweep: Cell::new(None),
                 cut_off_since: Cell::new(None),
                 shared: self,
@@ -214,7 +213,7 @@ impl Service for RedisServer {
 
     fn sweep(&self, _tasks: &mut Tasks) {
         self.sweeps.set(self.sweeps.get() + 1);
-        self.rate.update(&self.metrics);
+        self.rates.update(&self.metrics);
         if self.sweeps.get().is_multiple_of(SWEEPS_PER_TOKEN_CHECK) && self.node.has_old_tokens() {
             self.shared.tools.clients.find_old_tokens(&self.node, &self.options.old_tokens);
         }

@@ -8,7 +8,7 @@
 //! |---|---|
 //! | `host` | the traits that the server implements |
 //! | `presence`, `dismissal` | shows the node that a client has left; sends a client away |
-//! | `service`, `stats` | what connections share; what they count |
+//! | `service`, `stats`, `error_codes` | what connections share; what they count; their errors |
 //! | `connection`, `replies` | reads commands and runs them; the unsent replies |
 //! | `command_memory`, `held_memory` | count running commands; incomplete and queued ones |
 //! | `session`, `rights` | the state of a connection; what its user may do |
@@ -41,6 +41,7 @@ mod connection;
 mod dismissal;
 mod dispatch;
 mod error;
+mod error_codes;
 mod event_setting;
 mod functions;
 mod held_memory;
@@ -69,6 +70,7 @@ mod tracking;
 pub use blocked::{Blocked, Interruption};
 pub use connection::Connection;
 pub use dismissal::Dismissal;
+pub use error_codes::{ErrorCodes, ErrorCounts};
 pub use event_setting::encode_event_setting;
 pub use host::{
     DEFAULT_USER, NO_PLACE, Node, Status, Tools, Transport, TransportError, Turn, User,

@@ -42,6 +42,7 @@ struct Generations {
     recent: BTreeMap<ScriptId, Bytes>,
     recent_bytes: usize,
     old: BTreeMap<ScriptId, Bytes>,
+    old_bytes: usize,
 }
 
 /// The scripts of one call. Numbers are indexes of its commands.
@@ -72,6 +73,11 @@ impl ScriptCache {
         texts.recent.len() + texts.old.len()
     }
 
+    pub fn bytes(&self) -> usize {
+        let texts = self.lock();
+        texts.recent_bytes + texts.old_bytes
+    }
+
     fn get(&self, id: ScriptId) -> Option<Bytes> {
         let mut texts = self.lock();
         if let Some(text) = texts.recent.get(&id) {
@@ -96,11 +102,13 @@ impl Generations {
         if self.recent.contains_key(&id) {
             return;
         }
-        self.old.remove(&id);
+        if let Some(old) = self.old.remove(&id) {
+            self.old_bytes -= ENTRY_BYTES + old.len();
+        }
         let bytes = ENTRY_BYTES + text.len();
         if self.recent_bytes + bytes > bytes_max / 2 {
             self.old = std::mem::take(&mut self.recent);
-            self.recent_bytes = 0;
+            self.old_bytes = std::mem::take(&mut self.recent_bytes);
         }
         self.recent.insert(id, text);
         self.recent_bytes += bytes;

@@ -1,7 +1,7 @@
 //! What the connections of one thread count.
 
 use crate::dispatch::EXEC_ABORT;
-use crate::{NO_PLACE, Outage};
+use crate::{ErrorCodes, NO_PLACE, Outage};
 use flotilla_api::redis::OUTCOME_UNKNOWN;
 use flotilla_types::{Counter, Histogram};
 
@@ -23,6 +23,7 @@ pub struct Stats {
     pub failures: Counter,
     failures_by_kind: [Counter; FAILURE_KINDS.len()],
     other_errors: Counter,
+    pub error_codes: ErrorCodes,
     pub blocked: Counter,
     pub undelivered_pops: Counter,
     /// Values that gets have found, and not found.
@@ -34,6 +35,7 @@ pub struct Stats {
 impl Stats {
     /// The text decides, because the errors of executors and other nodes arrive only as text.
     pub(crate) fn count_error(&self, reply: &str) {
+        self.error_codes.count(reply);
         // Otherwise the load balancer of a standby would cause the alert for failed commands.
         if Outage::is_reported_by(reply) {
             return;
@@ -66,6 +68,7 @@ impl Stats {
             sum.add(part.get());
         }
         self.other_errors.add(other.other_errors.get());
+        self.error_codes.add(&other.error_codes);
         self.blocked.add(other.blocked.get());
         self.undelivered_pops.add(other.undelivered_pops.get());
         self.hits.add(other.hits.get());

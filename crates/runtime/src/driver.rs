@@ -153,7 +153,7 @@ impl Driver {
     pub fn start_executor(&mut self, options: Options) -> io::Result<()> {
         assert!(self.outboxes.is_empty(), "the executors have the first relays");
         let store = Arc::new(self.readers.store().clone());
-        let stats = Arc::clone(&self.runtime.executor);
+        let stats = Arc::clone(&self.runtime.handle.shared().executor);
         let count = executor_count(self.connection_threads.len(), self.runtime.memory.total_bytes);
         let relays = (0..count).map(|_| self.add_relay()).collect();
         self.executor = Some(ExecutorThreads::start(relays, store, options, stats)?);

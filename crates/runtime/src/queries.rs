@@ -13,6 +13,7 @@ use flotilla_protocol::request::Failure;
 use flotilla_protocol::status::{ClusterStatus, IndexReport, Location};
 use flotilla_types::{DatabaseSet, Key, NodeId, ShardId, Timestamp};
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 impl NodeHandle {
     pub fn id(&self) -> NodeId {
@@ -148,6 +149,15 @@ impl NodeHandle {
     /// The expired keys that leaders on this node have deleted.
     pub fn expired_keys(&self) -> u64 {
         self.with_node(|node| node.stats().expired_keys)
+    }
+
+    /// The memory of the Lua states of all threads.
+    pub fn lua_bytes(&self) -> u64 {
+        self.shared().executor.script_bytes.load(Relaxed)
+    }
+
+    pub fn has_full_disk(&self) -> bool {
+        self.with_node(|node| node.view().has_full_disk())
     }
 
     /// Whether a leader on this node has proposed a write since the start.

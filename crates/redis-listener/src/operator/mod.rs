@@ -6,14 +6,18 @@
 //! | `clients`, `buffers` | `CLIENT LIST`, `KILL` and `UNBLOCK`, over all nodes |
 //! | `monitor`, `slow_log`, `redaction` | `MONITOR`; `SLOWLOG`; the words that they show |
 //! | `statistics`, `key_count`, `expiring` | `INFO`; its counts of keys and of deadlines |
+//! | `memory`, `rates`, `absent_features` | its memory; its rates; its fields that never change |
 //! | `settings` | `CONFIG` |
 
+mod absent_features;
 mod buffers;
 mod clients;
 mod expiring;
 mod key_count;
+mod memory;
 mod monitor;
 mod observer;
+mod rates;
 mod redaction;
 pub(super) mod settings;
 mod slow_log;
@@ -23,11 +27,13 @@ pub(super) use buffers::Buffers;
 pub(super) use clients::{Addresses, Listed, client_id};
 pub(super) use expiring::count_on_demand;
 pub(super) use observer::Observer;
+pub(super) use rates::Rates;
 
 use clients::Clients;
 use expiring::ExpiringKeys;
 use flotilla_api::redis::Value;
 use flotilla_commands::OperatorCommand;
+use flotilla_host::memory::HostMemory;
 use flotilla_listener::redis_metrics::RedisMetrics;
 use flotilla_redis::User;
 use key_count::KeyCount;
@@ -42,6 +48,8 @@ pub(super) struct SharedTools {
     expiring: ExpiringKeys,
     monitors: Monitors,
     slow_log: SlowLog,
+    /// The memory of the machine, or the limit of the container. 0 if it is unknown.
+    system_memory_bytes: u64,
     /// The counters at the last `CONFIG RESETSTAT`. Those of Prometheus never go back.
     baseline: Mutex<Baseline>,
 }
@@ -61,6 +69,7 @@ impl SharedTools {
             expiring: ExpiringKeys::default(),
             monitors: Monitors::new(share),
             slow_log: SlowLog::new(share),
+            system_memory_bytes: HostMemory::read().limit_bytes().unwrap_or_default(),
             baseline: Mutex::default(),
         }
     }

@@ -16,7 +16,7 @@ use flotilla_commands::{
 use flotilla_redis::known_clients::{Need, is_direct_greeting};
 use flotilla_redis::sentinel::Role;
 use flotilla_redis::{Outage, Status, Tools, UnreadProbe, User};
-use flotilla_types::{KeyAccess, KeyRange, Rights, Space};
+use flotilla_types::{DatabaseSet, Space};
 use futures_util::future::LocalBoxFuture;
 use std::cell::Cell;
 use std::task::{Context, Poll, ready};
@@ -138,9 +138,7 @@ impl Tools for Observer<'_> {
         call: ServerCommand,
         user: &'a mut dyn User,
     ) -> LocalBoxFuture<'a, Value> {
-        let may_read_all =
-            |rights: &&Rights| rights.allows_names(KeyAccess::Read, &KeyRange::default());
-        let visible = user.rights().filter(may_read_all).map(|rights| rights.databases);
+        let visible = user.rights().map_or(DatabaseSet::of(&[]), |rights| rights.databases);
         Box::pin(async move {
             let role = if self.denies_master_role(&call) {
                 Role::ReplicaOf(None)

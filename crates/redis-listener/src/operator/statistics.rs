@@ -2,44 +2,29 @@
 
 use super::expiring::Counted;
 use super::key_count::INFO_TIME_MAX;
-use super::{Baseline, lock};
+use super::{Baseline, absent_features, lock, memory};
 use crate::{RedisServer, health};
 use bytes::Bytes;
 use flotilla_api::redis::Value;
 use flotilla_commands::{Command, Module, SubscriptionKind};
 use flotilla_host::metrics::Counter;
-use flotilla_host::process::{own_cpu_times, peak_resident_bytes, resident_bytes};
+use flotilla_host::process::own_cpu_times;
 use flotilla_listener::redis_metrics::RedisMetrics;
 use flotilla_protocol::counts::DatabaseCounts;
 use flotilla_protocol::databases::DatabaseStatus;
-use flotilla_redis::TrackingCounts;
 use flotilla_redis::info_text::{is_named, is_shown, lines};
 use flotilla_redis::sentinel::Role;
+use flotilla_redis::{ErrorCounts, TrackingCounts};
 use flotilla_types::{DatabaseSet, Space};
-use std::cell::Cell;
-use std::time::{Duration, Instant, UNIX_EPOCH};
+use std::time::{Duration, UNIX_EPOCH};
 
 /// How long `INFO keyspace` waits for a count of deadlines.
 const KEYSPACE_TIME_MAX: Duration = Duration::from_secs(2);
 
-/// Measures the commands per second of one thread, from sweep to sweep.
-#[derive(Default)]
-pub(crate) struct Rate(Cell<Option<(Instant, u64)>>);
-
-impl Rate {
-    pub(crate) fn update(&self, metrics: &RedisMetrics) {
-        let commands = metrics.stats.commands.get();
-        if let Some((then, before)) = self.0.replace(Some((Instant::now(), commands))) {
-            let rate = (commands - before) as f64 / then.elapsed().as_secs_f64();
-            metrics.commands_per_second.set(rate.round() as u64);
-        }
-    }
-}
-
 /// Updates and returns the counts of keys, if these sections show them.
-pub(crate) async fn count_keys(asked: &[Bytes], server: &RedisServer) -> Option<DatabaseCounts> {
+pub(crate) async fn count_keys(asked: &[Bytes], server: &RedisServer) -> DatabaseCounts {
     if !is_shown("Keyspace", asked) {
-        return None;
+        return DatabaseCounts::default();
     }
     let tools = &server.shared.tools;
     tools.key_count.refresh(server).await;
@@ -47,12 +32,21 @@ pub(crate) async fn count_keys(asked: &[Bytes], server: &RedisServer) -> Option<
         let patience = if is_named("Keyspace", asked) { KEYSPACE_TIME_MAX } else { INFO_TIME_MAX };
         tools.expiring.refresh(patience).await;
     }
-    tools.key_count.get()
+    tools.key_count.get().unwrap_or_else(|| reported_counts(server))
+}
+
+/// The counts that the metrics show. Tools take a missing database for an empty one.
+fn reported_counts(server: &RedisServer) -> DatabaseCounts {
+    let mut counts = DatabaseCounts::default();
+    for database in server.node.databases(DatabaseSet::ALL) {
+        counts[usize::from(database.db)] = database.keys;
+    }
+    counts
 }
 
 pub(crate) fn info(
     asked: &[Bytes],
-    keys: Option<DatabaseCounts>,
+    keys: DatabaseCounts,
     visible: DatabaseSet,
     role: &Role,
     server: &RedisServer,
@@ -62,27 +56,38 @@ pub(crate) fn info(
     let metrics = server.options.redis_metrics.sum();
     let expiring = server.shared.tools.expiring.latest();
     let databases = || server.node.databases(visible);
-    let sections: [(&str, &dyn Fn() -> String); _] = [
-        ("Server", &|| identity(server)),
-        ("Clients", &|| clients(&metrics, server)),
-        ("Memory", &|| memory(server) + &sizes(&databases())),
-        ("Persistence", &|| persistence(server)),
-        ("Stats", &|| {
-            totals(&metrics, &baseline.metrics)
-                + &expiry(&expiring, &baseline, server)
-                + &evictions(&databases())
-                + &subscriptions(server)
-        }),
-        ("Replication", &|| crate::role::fields(role)),
-        ("CPU", &cpu),
-        ("Modules", &|| modules(server)),
-        ("Commandstats", &|| commands(&metrics, &baseline.metrics)),
-        ("Cluster", &|| "cluster_enabled:0".to_owned()),
-        ("Keyspace", &|| keyspace(keys.unwrap_or_default(), visible, &expiring)),
+    let errors = metrics.stats.error_codes.counts();
+    let errors = errors.since(&baseline.metrics.stats.error_codes.counts());
+    let sections: [(&str, &dyn Fn() -> String, &str); _] = [
+        ("Server", &|| identity(server), ""),
+        ("Clients", &|| clients(&metrics, server), absent_features::CLIENTS),
+        ("Memory", &|| memory::fields(server) + &sizes(&databases()), absent_features::MEMORY),
+        ("Persistence", &|| persistence(server), absent_features::PERSISTENCE),
+        (
+            "Stats",
+            &|| {
+                totals(&metrics, &baseline.metrics)
+                    + &expiry(&expiring, &baseline, server)
+                    + &evictions(&databases())
+                    + &denials(&errors)
+                    + &subscriptions(server)
+            },
+            absent_features::STATS,
+        ),
+        ("Replication", &|| replication(role, server), absent_features::REPLICATION),
+        ("CPU", &cpu, absent_features::CPU),
+        ("Modules", &|| modules(server), ""),
+        ("Commandstats", &|| commands(&metrics, &baseline.metrics), ""),
+        ("Errorstats", &|| error_codes(&errors), ""),
+        ("Cluster", &|| "cluster_enabled:0".to_owned(), ""),
+        ("Keyspace", &|| keyspace(keys, visible, &expiring), ""),
     ];
-    let shown = sections.iter().filter(|(name, _)| is_shown(name, asked));
-    let texts: Vec<String> =
-        shown.map(|(name, fields)| format!("# {name}\r\n{}", lines(&fields()))).collect();
+    let mut texts = Vec::new();
+    for (name, measured, fixed) in sections {
+        if is_shown(name, asked) {
+            texts.push(format!("# {name}\r\n{}{}", lines(&measured()), lines(fixed)));
+        }
+    }
     Value::Text(texts.join("\r\n"))
 }
 
@@ -90,6 +95,7 @@ fn identity(server: &RedisServer) -> String {
     let version = env!("CARGO_PKG_VERSION");
     let os = std::env::consts::OS;
     let bits = usize::BITS;
+    let polling = if cfg!(target_os = "linux") { "epoll" } else { "kqueue" };
     let process = std::process::id();
     let run_id = &server.shared.run_id;
     let (_, port) = server.shared.advertised.rsplit_once(':').unwrap_or_default();
@@ -99,8 +105,8 @@ fn identity(server: &RedisServer) -> String {
     let redis_version = server.service.redis_version();
     format!(
         "redis_version:{redis_version} flotilla_version:{version} redis_mode:standalone os:{os} \
-         arch_bits:{bits} process_id:{process} run_id:{run_id} tcp_port:{port} \
-         server_time_usec:{now} uptime_in_seconds:{uptime} uptime_in_days:{days}"
+         arch_bits:{bits} multiplexing_api:{polling} process_id:{process} run_id:{run_id} \
+         tcp_port:{port} server_time_usec:{now} uptime_in_seconds:{uptime} uptime_in_days:{days}"
     )
 }
 
@@ -114,30 +120,23 @@ fn clients(metrics: &RedisMetrics, server: &RedisServer) -> String {
     let limit = server.options.connections_max;
     let blocked = metrics.stats.blocked.get();
     let tracking = server.service.shared().subscribers().tracking_counts().clients;
+    let subscribers = server.service.shared().subscribers().client_count();
     format!(
         "connected_clients:{connected} maxclients:{limit} blocked_clients:{blocked} \
-         tracking_clients:{tracking}"
+         tracking_clients:{tracking} pubsub_clients:{subscribers}"
     )
 }
 
-/// `maxmemory` limits the data in Redis. Here, each database may have its own limit.
-fn memory(server: &RedisServer) -> String {
-    let resident = resident_bytes().unwrap_or_default();
-    let sizes = [
-        ("used_memory", resident),
-        ("used_memory_rss", resident),
-        ("used_memory_peak", peak_resident_bytes().unwrap_or_default().max(resident)),
-        ("maxmemory", 0),
-    ];
-    let sizes = sizes.map(|(name, bytes)| format!("{name}:{bytes} {name}_human:{}", human(bytes)));
-    let scripts = server.service.shared().scripts().count();
-    format!("{} maxmemory_policy:noeviction number_of_cached_scripts:{scripts}", sizes.join(" "))
-}
-
-/// The Raft log is an append-only file.
+/// The Raft log is an append-only file. A failed write to it ends the process, unless the disk is
+/// full.
 fn persistence(server: &RedisServer) -> String {
     let loading = u8::from(health::is_restoring(server));
-    format!("loading:{loading} aof_enabled:1")
+    let last_backup = server.node.read_control(|control| control.last_backup.0) / 1000;
+    let status = if server.node.has_full_disk() { "err" } else { "ok" };
+    format!(
+        "loading:{loading} aof_enabled:1 aof_last_write_status:{status} \
+         rdb_last_save_time:{last_backup}"
+    )
 }
 
 fn sizes(databases: &[DatabaseStatus]) -> String {
@@ -153,13 +152,6 @@ fn evictions(databases: &[DatabaseStatus]) -> String {
     format!("evicted_keys:{} ", databases.iter().map(|one| one.evicted_keys).sum::<u64>())
 }
 
-fn human(bytes: u64) -> String {
-    let power = bytes.max(1).ilog(1024);
-    let unit = char::from(b"BKMGTPE"[power as usize]);
-    let decimals = if power == 0 { 0 } else { 2 };
-    format!("{:.decimals$}{unit}", bytes as f64 / 1024u64.pow(power) as f64)
-}
-
 fn since(counter: &Counter, baseline: &Counter) -> u64 {
     counter.get().wrapping_sub(baseline.get())
 }
@@ -168,6 +160,8 @@ fn totals(metrics: &RedisMetrics, baseline: &RedisMetrics) -> String {
     let connections = since(&metrics.accepted, &baseline.accepted);
     let commands = since(&metrics.stats.commands, &baseline.stats.commands);
     let rate = metrics.commands_per_second.get();
+    let input_kib = metrics.received_bytes_per_second.get() as f64 / 1024.0;
+    let output_kib = metrics.sent_bytes_per_second.get() as f64 / 1024.0;
     let refused = since(&metrics.refused, &baseline.refused);
     let received = since(&metrics.received_bytes, &baseline.received_bytes);
     let sent = since(&metrics.sent_bytes, &baseline.sent_bytes);
@@ -176,7 +170,8 @@ fn totals(metrics: &RedisMetrics, baseline: &RedisMetrics) -> String {
     let misses = since(&metrics.stats.misses, &baseline.stats.misses);
     format!(
         "total_connections_received:{connections} total_commands_processed:{commands} \
-         instantaneous_ops_per_sec:{rate} keyspace_hits:{hits} \
+         instantaneous_ops_per_sec:{rate} instantaneous_input_kbps:{input_kib:.2} \
+         instantaneous_output_kbps:{output_kib:.2} keyspace_hits:{hits} \
          keyspace_misses:{misses} total_net_input_bytes:{received} total_net_output_bytes:{sent} \
          rejected_connections:{refused} total_error_replies:{errors} "
     )
@@ -190,8 +185,27 @@ fn subscriptions(server: &RedisServer) -> String {
         server.service.shared().subscribers().tracking_counts();
     format!(
         "pubsub_channels:{channels} pubsub_patterns:{patterns} pubsubshard_channels:{sharded} \
-         tracking_total_items:{keys} tracking_total_prefixes:{prefixes}"
+         tracking_total_keys:{keys} tracking_total_items:{keys} tracking_total_prefixes:{prefixes}"
     )
+}
+
+fn denials(errors: &ErrorCounts) -> String {
+    let logins = errors.of("WRONGPASS");
+    let ErrorCounts { denied_keys, denied_channels, .. } = errors;
+    let commands = errors.of("NOPERM").saturating_sub(denied_keys + denied_channels);
+    format!(
+        "acl_access_denied_auth:{logins} acl_access_denied_cmd:{commands} \
+         acl_access_denied_key:{denied_keys} acl_access_denied_channel:{denied_channels} "
+    )
+}
+
+fn error_codes(errors: &ErrorCounts) -> String {
+    errors.by_code.iter().map(|(code, count)| format!("errorstat_{code}:count={count} ")).collect()
+}
+
+/// A Redis without replicas has a new random id after each start too.
+fn replication(role: &Role, server: &RedisServer) -> String {
+    format!("{} master_replid:{}", crate::role::fields(role), server.shared.run_id)
 }
 
 fn cpu() -> String {

@@ -123,6 +123,11 @@ impl Subscribers {
         self.lock().count(channel, is_sharded, &matched)
     }
 
+    /// The number of clients with a subscription on this node.
+    pub fn client_count(&self) -> usize {
+        self.lock().subscribed_client_count()
+    }
+
     /// The number of channels or patterns with subscribers on this node.
     pub fn name_count(&self, kind: SubscriptionKind) -> usize {
         self.lock().names(kind).len()

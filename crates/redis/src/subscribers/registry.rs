@@ -148,6 +148,11 @@ impl Registry {
         &self.audiences[kind as usize]
     }
 
+    pub(super) fn subscribed_client_count(&self) -> usize {
+        let is_subscribed = |client: &&Client| client.names.iter().any(|names| !names.is_empty());
+        self.clients.values().filter(is_subscribed).count()
+    }
+
     pub(super) fn names_of(&self, id: u64, kind: SubscriptionKind) -> Vec<Bytes> {
         self.clients[&id].names[kind as usize].iter().cloned().collect()
     }

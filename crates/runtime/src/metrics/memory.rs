@@ -60,7 +60,7 @@ fn own_counts(node: &NodeStats, runtime: &Runtime) -> [(&'static str, u64); 20] 
     let links = queued + runtime.links().receive_bytes();
     let connections = runtime.handle.admission().connections() * CONNECTION_BYTES;
     let store = (runtime.store_memory)();
-    let executor = &runtime.executor;
+    let executor = &runtime.handle.shared().executor;
     [
         ("caches", store.cache_bytes),
         ("recent_rows", store.recent_bytes),

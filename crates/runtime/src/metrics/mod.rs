@@ -68,7 +68,7 @@ pub(crate) fn write_node_metrics(runtime: &Runtime, exposition: &mut Exposition)
     write_health(exposition, runtime);
     write_migrations(exposition, &node);
     write_requests(exposition, &node, &driver, runtime.handle.admission());
-    executor::write(exposition, &runtime.executor, &node);
+    executor::write(exposition, &runtime.handle.shared().executor, &node);
     write_raft(exposition, &node, runtime.memory.unapplied_bytes as u64);
     write_log(exposition, &node, &runtime.log);
     write_store(exposition, &node, &runtime.store);

@@ -13,6 +13,7 @@ mod documents;
 mod events;
 mod figures;
 mod health_checks;
+mod info;
 mod many_keys;
 mod operator;
 mod pipelines;

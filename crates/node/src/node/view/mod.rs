@@ -146,6 +146,10 @@ impl View<'_> {
         self.shards.refusal_of_put(key, self.cx)
     }
 
+    pub fn has_full_disk(&self) -> bool {
+        self.shards.has_full_disk()
+    }
+
     /// Whether this node leads no group that another node could lead, and runs no call.
     pub fn has_handed_over(&self) -> bool {
         self.shards.has_handed_over() && self.router.calls.is_empty()
