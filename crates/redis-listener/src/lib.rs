@@ -10,6 +10,7 @@
 //! | `surplus` | connections over the limit, for administrators |
 //! | `access` | the user of a connection |
 //! | `info`, `role` | `CLUSTER`; whether a client sees a master |
+//! | `health` | whether the node serves any key, for `PING` and `INFO` |
 //! | `operator` | `CLIENT LIST`, `MONITOR`, `SLOWLOG`, `INFO`, `CONFIG` |
 //! | `sentinel` | a second listener, where clients ask for a live node |
 #![allow(clippy::disallowed_methods, reason = "this crate uses clocks, files and threads")]
@@ -18,6 +19,7 @@ mod access;
 mod activity;
 mod backlog;
 mod connection;
+mod health;
 mod info;
 mod input;
 mod operator;
@@ -40,12 +42,12 @@ use flotilla_redis::sentinel::Sentinel;
 use flotilla_redis::{Settings, Shared, Subscribers};
 use flotilla_runtime::handle::NodeHandle;
 use flotilla_types::{Pool, Rng};
-use operator::SharedTools;
-use operator::statistics::Rate;
+use operator::{Rates, SharedTools};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::rc::Rc;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 use tokio::net::TcpStream;
@@ -62,6 +64,8 @@ pub struct RedisShared {
     commands: OnceLock<Arc<Shared>>,
     tools: SharedTools,
     sentinel: OnceLock<Arc<Sentinel>>,
+    /// The last result of [`health::watch_restores`].
+    was_restoring: AtomicBool,
     since: Instant,
     /// 40 hexadecimal digits, new at each start.
     run_id: String,
@@ -82,7 +86,7 @@ struct RedisServer {
     open: RefCell<BTreeMap<u64, Rc<Activity>>>,
     /// The number of sweeps so far: a cheap clock.
     sweeps: Cell<u32>,
-    rate: Rate,
+    rates: Rates,
     /// While it stops or awaits its removal: the sweep that ends all waits of connections.
     last_sweep: Cell<Option<u32>>,
     /// Each sweep since this one has found the node cut off.
@@ -97,6 +101,7 @@ impl RedisShared {
             tools: SharedTools::new(options.memory.tool_bytes()),
             advertised,
             options,
+            was_restoring: AtomicBool::new(false),
             since: Instant::now(),
             run_id: (0..40).map(|_| format!("{:x}", rng.below(16))).collect(),
         })
@@ -127,7 +132,7 @@ impl RedisShared {
                 backlogs: self.options.unread.redis_backlogs.clone(),
                 open: RefCell::default(),
                 sweeps: Cell::new(0),
-                rate: Rate::default(),
+                rates: Rates::default(),
                 last_sweep: Cell::new(None),
                 cut_off_since: Cell::new(None),
                 shared: self,
@@ -138,10 +143,11 @@ impl RedisShared {
             spawn_in(&mut tasks, Box::pin(commands.blocked().clone().watch_keys(gateway.clone())));
             let sender = Rc::clone(&server);
             spawn_in(&mut tasks, Box::pin(async move { sender.service.send_batches().await }));
-            // The first thread receives messages and counts deadlines for all.
+            // The first thread receives messages, counts deadlines and watches restores for all.
             if is_first {
                 spawn_in(&mut tasks, Box::pin(commands.subscribers().clone().run(gateway)));
                 spawn_in(&mut tasks, Box::pin(operator::count_on_demand(Rc::clone(&server))));
+                spawn_in(&mut tasks, Box::pin(health::watch_restores(Rc::clone(&server))));
             }
             queue.serve(server).await;
         })
@@ -207,7 +213,7 @@ impl Service for RedisServer {
 
     fn sweep(&self, _tasks: &mut Tasks) {
         self.sweeps.set(self.sweeps.get() + 1);
-        self.rate.update(&self.metrics);
+        self.rates.update(&self.metrics);
         if self.sweeps.get().is_multiple_of(SWEEPS_PER_TOKEN_CHECK) && self.node.has_old_tokens() {
             self.shared.tools.clients.find_old_tokens(&self.node, &self.options.old_tokens);
         }

@@ -8,11 +8,12 @@
 //! |---|---|
 //! | `host` | the traits that the server implements |
 //! | `presence`, `dismissal` | shows the node that a client has left; sends a client away |
-//! | `service`, `stats` | what connections share; what they count |
+//! | `service`, `stats`, `error_codes` | what connections share; what they count; their errors |
 //! | `connection`, `replies` | reads commands and runs them; the unsent replies |
 //! | `command_memory`, `held_memory` | count running commands; incomplete and queued ones |
 //! | `session`, `rights` | the state of a connection; what its user may do |
 //! | `dispatch` | checks a command, and passes it to one of the following modules |
+//! | `outage` | when `PING` fails |
 //! | `pipeline` | runs consecutive commands together |
 //! | `batches` | the gets and sets that connections share |
 //! | `multi` | `MULTI`, `EXEC` and `WATCH` |
@@ -40,6 +41,7 @@ mod connection;
 mod dismissal;
 mod dispatch;
 mod error;
+mod error_codes;
 mod event_setting;
 mod functions;
 mod held_memory;
@@ -49,6 +51,7 @@ pub mod info_text;
 mod keyspace;
 pub mod known_clients;
 mod multi;
+mod outage;
 mod pipeline;
 mod presence;
 mod pubsub;
@@ -67,10 +70,12 @@ mod tracking;
 pub use blocked::{Blocked, Interruption};
 pub use connection::Connection;
 pub use dismissal::Dismissal;
+pub use error_codes::{ErrorCodes, ErrorCounts};
 pub use event_setting::encode_event_setting;
 pub use host::{
     DEFAULT_USER, NO_PLACE, Node, Status, Tools, Transport, TransportError, Turn, User,
 };
+pub use outage::Outage;
 pub use replies::Replies;
 pub use script_cache::ScriptCache;
 pub use service::{Service, Settings, Shared};

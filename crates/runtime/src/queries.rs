@@ -13,6 +13,7 @@ use flotilla_protocol::request::Failure;
 use flotilla_protocol::status::{ClusterStatus, IndexReport, Location};
 use flotilla_types::{DatabaseSet, Key, NodeId, ShardId, Timestamp};
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 impl NodeHandle {
     pub fn id(&self) -> NodeId {
@@ -130,6 +131,16 @@ impl NodeHandle {
         self.with_node(|node| node.view().is_ready())
     }
 
+    /// Whether this node has reached the leader of any group in the last seconds.
+    pub fn has_reached_a_leader(&self) -> bool {
+        self.with_node(|node| node.view().has_reached_a_leader())
+    }
+
+    /// Whether a restore has closed all shards that have a replica here. `None` without any.
+    pub fn is_restoring(&self) -> Option<bool> {
+        self.with_node(|node| node.view().is_restoring())
+    }
+
     /// Whether the control group's leader has been silent for some seconds.
     pub fn is_lost(&self) -> bool {
         self.with_node(|node| node.view().is_lost())
@@ -138,6 +149,15 @@ impl NodeHandle {
     /// The expired keys that leaders on this node have deleted.
     pub fn expired_keys(&self) -> u64 {
         self.with_node(|node| node.stats().expired_keys)
+    }
+
+    /// The memory of the Lua states of all threads.
+    pub fn lua_bytes(&self) -> u64 {
+        self.shared().executor.script_bytes.load(Relaxed)
+    }
+
+    pub fn has_full_disk(&self) -> bool {
+        self.with_node(|node| node.view().has_full_disk())
     }
 
     /// Whether a leader on this node has proposed a write since the start.

@@ -12,6 +12,8 @@ mod databases;
 mod documents;
 mod events;
 mod figures;
+mod health_checks;
+mod info;
 mod many_keys;
 mod operator;
 mod pipelines;
