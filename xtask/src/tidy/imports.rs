@@ -58,7 +58,7 @@ const DEPENDENCIES: &[(&str, &str)] = &[
          network runtime listener http redis-listener",
     ),
     ("console", "types api client protocol host server"),
-    ("backup", "types api client protocol feed input console"),
+    ("backup", "types api storage client protocol feed input console"),
     ("redis-source", "types api client commands input console"),
     ("transfer", "types api client protocol commands feed input console backup redis-source"),
     (

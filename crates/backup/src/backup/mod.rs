@@ -19,6 +19,7 @@ use flotilla_console::resume::interruption;
 use flotilla_console::{CommandError, Target, block_on, clock};
 use flotilla_feed::{End, Sequel};
 use flotilla_protocol::status::ClusterStatus;
+use flotilla_storage::disk::sync_directory;
 use follow::FollowOptions;
 use indicatif::{
     HumanBytes, HumanCount, HumanDuration, ProgressBar, ProgressFinish, ProgressStyle,
@@ -192,9 +193,7 @@ impl BackupArgs {
             check_replacement(&path, path.metadata().ok().map(|old| old.len()), &end, bytes)?;
             partial.as_file().sync_all().with_context(context)?;
             partial.persist(&path).with_context(context)?;
-            File::open(directory)
-                .and_then(|directory| directory.sync_all())
-                .with_context(context)?;
+            sync_directory(directory).with_context(context)?;
             (end, bytes)
         };
         warn_if_ahead(&saved.0);

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use flotilla_feed::archive::ListedFile;
 use flotilla_feed::archive::{BASE_DIRECTORY, LOG_DIRECTORY};
+use flotilla_storage::disk::sync_directory;
 use flotilla_types::Timestamp;
 use std::ffi::OsString;
 use std::fs::{self, File, TryLockError};
@@ -44,8 +45,8 @@ impl Directory {
         for name in [LOG_DIRECTORY, BASE_DIRECTORY] {
             fs::create_dir_all(self.0.join(name))?;
         }
+        sync_directory(&self.0)?;
         let root = File::open(&self.0)?;
-        root.sync_all()?;
         match root.try_lock() {
             Err(TryLockError::WouldBlock) => Ok(None),
             // Without locks on this file system, only one writer can create the next file.
@@ -136,7 +137,7 @@ impl Directory {
                 && root.join(super::MARKER).exists()
             {
                 fs::create_dir_all(parent)?;
-                File::open(root)?.sync_all()?;
+                sync_directory(root)?;
             }
             let mut partial = create_partial(root)?;
             partial.write_all(&bytes)?;
@@ -146,7 +147,7 @@ impl Directory {
                 Err(failure) if failure.error.kind() == ErrorKind::AlreadyExists => false,
                 Err(failure) => return Err(failure.error),
             };
-            File::open(path.parent().unwrap_or(root))?.sync_all()?;
+            sync_directory(path.parent().unwrap_or(root))?;
             Ok(is_new)
         };
         self.run(path, create).await

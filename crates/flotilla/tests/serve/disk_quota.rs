@@ -1,11 +1,11 @@
 //! A node whose user has a disk quota, which the free space of the file system does not show.
 
+use super::compile_library;
 use crate::binary;
 use crate::cluster::TestCluster;
 use crate::releases::cluster::send;
 use flotilla_types::Rng;
 use std::fs::File;
-use std::process::Command;
 
 const MIB: u64 = 1 << 20;
 
@@ -13,11 +13,7 @@ const MIB: u64 = 1 << 20;
 /// of its data directory.
 fn start_with_quota(part: &str, bytes: u64) -> (TestCluster, File) {
     let mut cluster = TestCluster::new(1);
-    let library = cluster.path("quota.so");
-    let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/serve/disk_quota.c");
-    let mut compiler = Command::new("cc");
-    compiler.args(["-shared", "-fPIC", source, "-o"]).arg(&library);
-    assert!(compiler.status().expect("a C compiler").success());
+    let library = compile_library("disk_quota", cluster.dir.path());
     let quota = File::create(cluster.path("quota")).expect("a new file");
     quota.set_len(bytes).expect("a sparse file");
     let variables = [

@@ -3,6 +3,7 @@
 mod caching;
 mod cluster_secret;
 mod departures;
+mod directory_sync;
 mod disk_quota;
 mod dismissal;
 mod frozen_nodes;
@@ -23,6 +24,7 @@ use rustls::pki_types::{CertificateDer, pem::PemObject};
 use rustls::{ClientConnection, StreamOwned};
 use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -76,6 +78,16 @@ fn connect_with_tls(
         session.complete_io(&mut socket).ok()?;
         Some(StreamOwned::new(session, socket))
     })
+}
+
+/// Compiles a C file of this directory, for `LD_PRELOAD`.
+fn compile_library(name: &str, directory: &Path) -> PathBuf {
+    let source = format!("{}/tests/serve/{name}.c", env!("CARGO_MANIFEST_DIR"));
+    let library = directory.join(format!("{name}.so"));
+    let mut compiler = Command::new("cc");
+    compiler.args(["-shared", "-fPIC", &source, "-o"]).arg(&library);
+    assert!(compiler.status().expect("a C compiler").success());
+    library
 }
 
 fn exit_code(process: &mut NodeProcess) -> Option<i32> {

@@ -4,7 +4,8 @@
 //! one, it is the node's data, and its content moves up one level.
 
 use super::{DataDir, DataDirError, failed, ignore_absent, write_durably};
-use std::fs::{self, File};
+use flotilla_storage::disk::sync_directory;
+use std::fs;
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -44,7 +45,7 @@ impl DataDir {
         let staging = self.staging();
         fs::create_dir(&staging)
             .and_then(|()| write_durably(&staging, &staging.join(API_NOTE), b""))
-            .and_then(|()| sync(&self.path))
+            .and_then(|()| sync_directory(&self.path))
             .map_err(failed("create", &staging))?;
         Ok(staging)
     }
@@ -69,7 +70,7 @@ impl DataDir {
             self.move_files().map_err(failed("move the converted files from", &staging))?;
         }
         fs::remove_dir_all(&staging)
-            .and_then(|()| sync(&self.path))
+            .and_then(|()| sync_directory(&self.path))
             .map_err(failed("remove", &staging))
     }
 
@@ -87,11 +88,11 @@ impl DataDir {
 
     fn move_files(&self) -> io::Result<()> {
         // A killed process may have replaced the marker without a sync.
-        sync(&self.path)?;
+        sync_directory(&self.path)?;
         if self.has_old_files_in_place() {
             let kept = self.path.join(KEPT);
             fs::create_dir_all(&kept)?;
-            sync(&self.path)?;
+            sync_directory(&self.path)?;
             // It gets no marker. If release 0.1 ran in there, the next upgrade would miss
             // its writes.
             move_each(&OLD_NAMES, &self.path, &kept)?;
@@ -108,14 +109,10 @@ impl DataDir {
 fn move_each(names: &[&str], from: &Path, to: &Path) -> io::Result<()> {
     for name in names {
         ignore_absent(fs::rename(from.join(name), to.join(name)))?;
-        sync(to)?;
-        sync(from)?;
+        sync_directory(to)?;
+        sync_directory(from)?;
     }
     Ok(())
-}
-
-fn sync(directory: &Path) -> io::Result<()> {
-    File::open(directory)?.sync_all()
 }
 
 #[cfg(test)]

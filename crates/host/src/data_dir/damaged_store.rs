@@ -1,6 +1,7 @@
 //! Records that the store has failed, and sets a damaged store aside.
 
 use super::{DataDir, ignore_absent};
+use flotilla_storage::disk::sync_directory;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -100,6 +101,6 @@ fn move_into(from: &Path, to: &Path) -> io::Result<()> {
         .find(|path| !path.exists())
         .expect("some number is free");
     fs::rename(from, free)?;
-    File::open(to)?.sync_all()?;
-    File::open(to.parent().unwrap_or(to))?.sync_all()
+    sync_directory(to)?;
+    sync_directory(to.parent().unwrap_or(to))
 }

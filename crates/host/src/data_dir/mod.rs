@@ -21,7 +21,8 @@ pub use conversion::CONVERTED_FORMAT;
 pub use damaged_store::StoreFailure;
 
 use flotilla_protocol::request::Formats;
-use flotilla_storage::disk::FileLock;
+use flotilla_storage::disk::{FileLock, sync_directory};
+use rustix::fs::Mode;
 use std::fs::{self, File, Permissions, TryLockError};
 use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
@@ -240,17 +241,19 @@ fn temporary(marker: &Path) -> PathBuf {
 
 /// Syncs the names of `path` and of the directories above it, up to the mount point. This process
 /// or a killed one may have created them.
+///
+/// It begins with `path` itself, so that a file system that cannot sync it gets no file.
 fn sync_parents(path: &Path) -> io::Result<()> {
     let path = path.canonicalize()?;
     let device = path.metadata()?.dev();
-    for parent in path.ancestors().skip(1) {
-        if parent.metadata()?.dev() != device {
+    for directory in path.ancestors() {
+        if directory.metadata()?.dev() != device {
             break;
         }
-        match File::open(parent) {
+        match sync_directory(directory) {
             // Another user created this directory and its entries.
             Err(error) if error.kind() == ErrorKind::PermissionDenied => {}
-            directory => directory?.sync_all()?,
+            synced => synced?,
         }
     }
     Ok(())
@@ -264,7 +267,7 @@ pub fn write_durably(directory: &Path, path: &Path, content: &[u8]) -> io::Resul
     file.write_all(content)?;
     file.sync_all()?;
     fs::rename(&temporary, path)?;
-    File::open(directory)?.sync_all()
+    sync_directory(directory)
 }
 
 fn advice(error: &io::Error) -> String {

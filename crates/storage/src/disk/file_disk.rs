@@ -12,6 +12,7 @@ use super::{Disk, DiskError, FileId, LOCK_NAME, quota};
 use flotilla_types::ColdSort;
 use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate, statvfs};
 use std::fs::{self, File, OpenOptions, TryLockError};
+use std::io::{self, ErrorKind};
 use std::num::NonZeroU64;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, MetadataExt};
@@ -70,9 +71,7 @@ impl FileDisk {
         for created in missing.iter().rev().chain(existing) {
             let parent =
                 created.parent().filter(|p| !p.as_os_str().is_empty()).unwrap_or(Path::new("."));
-            File::open(parent)
-                .and_then(|p| p.sync_all())
-                .map_err(failed("sync directory", parent))?;
+            sync_directory(parent).map_err(failed("sync directory", parent))?;
         }
         Ok(FileDisk { dir, is_read_only: false })
     }
@@ -258,8 +257,7 @@ impl Disk for FileDisk {
     }
 
     fn sync_dir(&self) -> Result<(), DiskError> {
-        let synced = File::open(&self.dir).and_then(|dir| dir.sync_all());
-        synced.map_err(|source| {
+        sync_directory(&self.dir).map_err(|source| {
             DiskError::of(source, "sync directory", self.dir.display().to_string(), 0)
         })
     }
@@ -275,6 +273,24 @@ impl Disk for FileDisk {
     fn path(&self, name: &str) -> String {
         self.dir.join(name).display().to_string()
     }
+}
+
+/// Makes the names in a directory durable.
+///
+/// # Errors
+/// Of the kind `Unsupported` if the file system cannot do that, as some shared folders.
+pub fn sync_directory(path: &Path) -> io::Result<()> {
+    File::open(path)?.sync_all().map_err(|error| match error.kind() {
+        ErrorKind::InvalidInput | ErrorKind::Unsupported => {
+            let message = format!(
+                "the file system of {} cannot sync directories, so a crash could lose files: use \
+                 another file system, such as ext4 or XFS; the system reports: {error}",
+                path.display()
+            );
+            io::Error::new(ErrorKind::Unsupported, message)
+        }
+        _ => error,
+    })
 }
 
 #[cfg(test)]

@@ -18,8 +18,7 @@ pub mod quota;
 mod simulated;
 mod simulated_content;
 
-pub use file_disk::FileDisk;
-pub use file_disk::FileLock;
+pub use file_disk::{FileDisk, FileLock, sync_directory};
 pub use known_files::{KnownFiles, LostFile};
 pub use simulated::{SectorFault, SimulatedDisk};
 
@@ -118,7 +117,7 @@ impl DiskError {
         const BAD_MESSAGE: i32 = 74;
         const NEEDS_CLEANING: i32 = 117;
         match self {
-            DiskError::Io { source, .. } => {
+            DiskError::Io { source, .. } if source.kind() != io::ErrorKind::Unsupported => {
                 source.kind() == io::ErrorKind::NotFound
                     || source
                         .raw_os_error()
