@@ -23,6 +23,7 @@ struct Flotilla {
 }
 
 fn main() -> ExitCode {
+    flotilla_host::signals::end_first_process_like_others();
     flotilla_allocator::set_defaults();
     panics::exit_on_panic();
     #[cfg(target_feature = "crt-static")]

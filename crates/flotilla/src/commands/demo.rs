@@ -16,6 +16,7 @@ use flotilla_client::Client;
 use flotilla_config::{MASTER_NAME_DEFAULT, default_memory_bytes};
 use flotilla_console::demo_note;
 use flotilla_console::output::warn;
+use flotilla_host::signals;
 use flotilla_local_cluster::{
     NodeProcess, NodeSpec, StartError, free_addresses, wait_ready, wait_settled,
 };
@@ -71,7 +72,8 @@ impl DemoArgs {
         }
         // Before the first node starts. Otherwise a signal could stop this process without its
         // nodes.
-        let mut stop = std::pin::pin!(flotilla_host::signals::signal_received()?);
+        let mut stop = std::pin::pin!(signals::signal_received()?);
+        signals::terminate_on_hangup();
         let temporary = match &self.dir {
             Some(dir) => {
                 prepare_directory(dir)?;
