@@ -6,6 +6,7 @@ pub mod clock;
 pub mod demo_note;
 mod error;
 pub mod failover;
+pub mod local_nodes;
 pub mod output;
 pub mod question;
 pub mod resume;

@@ -1,6 +1,7 @@
 //! The cluster, database and key that a client command addresses.
 
-use crate::{CommandError, demo_note};
+use crate::CommandError;
+use crate::local_nodes::{default_endpoints, node_at};
 use anyhow::Context;
 use bytes::Bytes;
 use clap::Args;
@@ -15,7 +16,6 @@ use flotilla_server::LocalNode;
 use flotilla_types::{ClusterId, KEY_BYTES_MAX, Space};
 use serde::Deserialize;
 use std::ffi::OsStr;
-use std::net::SocketAddr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::sync::LazyLock;
@@ -103,24 +103,14 @@ impl Target {
 
     /// The nodes, each with the token that it gets.
     pub fn endpoints(&self) -> Vec<Endpoint> {
-        let local = LocalNode::all();
-        let given = match (&*self.endpoint, &*local) {
-            ([], [node]) => node.url.parse().into_iter().collect(),
-            ([], _) => {
-                let ports = (7070..).take(demo_note::read().unwrap_or(1).max(1).into());
-                ports.map(|port| SocketAddr::from(([127, 0, 0, 1], port)).into()).collect()
-            }
-            (given, _) => given.to_vec(),
-        };
-        let token_of = |endpoint: &Endpoint| {
-            local.iter().find(|node| node.is_at(endpoint.authority()))?.token()
-        };
+        let given =
+            if self.endpoint.is_empty() { default_endpoints() } else { self.endpoint.clone() };
         let with_token = |endpoint: Endpoint| {
             let token = self
                 .token
                 .clone()
                 .filter(|token| !token.as_str().is_empty())
-                .or_else(|| token_of(&endpoint));
+                .or_else(|| node_at(&endpoint)?.token());
             endpoint.with_token(token)
         };
         given.into_iter().map(with_token).collect()
@@ -128,10 +118,7 @@ impl Target {
 
     /// The first endpoint that is a node on this machine.
     pub fn local_node(&self) -> Option<LocalNode> {
-        let endpoints = self.endpoints();
-        LocalNode::all()
-            .into_iter()
-            .find(|node| endpoints.iter().any(|endpoint| node.is_at(endpoint.authority())))
+        self.endpoints().iter().find_map(node_at)
     }
 
     /// For `https` endpoints.
@@ -179,20 +166,8 @@ impl Target {
         Ok(self.send_with_retries(&Request::new(Method::GET, path)).await?.body)
     }
 
-    /// Without `--endpoint`, the address of a failed connection was only a guess.
-    pub fn explain(&self, error: ClientError) -> anyhow::Error {
-        let is_guess = self.endpoint.is_empty() && LocalNode::all().is_empty();
-        if is_guess && matches!(error, ClientError::Connect { .. }) {
-            return anyhow::anyhow!(
-                "no node runs on this machine, as far as this user can see: start it, try sudo, \
-                 run this command on another machine of the cluster, or pass --endpoint"
-            );
-        }
-        error.into()
-    }
-
     pub async fn cluster_status(&self) -> anyhow::Result<ClusterStatus> {
-        let body = self.get("/v1/cluster").await.map_err(|error| self.explain(error))?;
+        let body = self.get("/v1/cluster").await?;
         ClusterStatus::from_json(&body).context("invalid response")
     }
 

@@ -8,10 +8,10 @@ mod commands;
 mod panics;
 mod usage;
 
-use clap::{FromArgMatches, Parser};
+use clap::{ArgMatches, FromArgMatches, Parser};
 use commands::Command;
-use flotilla_console::CommandError;
 use flotilla_console::output::warn;
+use flotilla_console::{CommandError, local_nodes};
 use std::process::ExitCode;
 
 /// A key-value store for Redis and HTTP clients that keeps serving while nodes fail.
@@ -37,9 +37,22 @@ fn main() -> ExitCode {
     };
     match &error {
         CommandError::Usage(message) => warn(message),
-        CommandError::Failed(error) => warn(format!("{error:#}")),
+        CommandError::Failed(error) => {
+            warn(format!("{error:#}"));
+            if !has_endpoint(&matches)
+                && let Some(advice) = local_nodes::advice(error)
+            {
+                warn(advice);
+            }
+        }
     }
     error.exit_code()
+}
+
+/// Whether the command has `--endpoint`, or its variable.
+fn has_endpoint(matches: &ArgMatches) -> bool {
+    matches.ids().any(|id| id == "endpoint")
+        || matches.subcommand().is_some_and(|(_, below)| has_endpoint(below))
 }
 
 #[cfg(target_feature = "crt-static")]

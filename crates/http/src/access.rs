@@ -12,10 +12,11 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use flotilla_api::http::{Query, ScanParameters, decode_key, parse_range};
 use flotilla_api::{ErrorCode, FOREIGN_DATABASE, Problem, Token};
-use flotilla_listener::access::{Identity, LOCAL_USER, USERS_UNKNOWN, identify};
+use flotilla_listener::access::{Identity, LOCAL_USER, USERS_UNKNOWN, identify, identify_user};
 use flotilla_protocol::access::{KeyAccess, Rights, TokenHash};
 use flotilla_types::{KeyRange, NodeId};
 use hyper::header::{AUTHORIZATION, HeaderMap, HeaderValue};
+use std::net::IpAddr;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
@@ -104,7 +105,7 @@ pub(super) fn authenticate(
     *known = None;
     let caller = Rc::new(match (header, client_key) {
         (None, Some(key)) => caller_of_certificate(server, key)?,
-        _ => caller_of_header(server, header)?,
+        _ => caller_of_header(server, header, connection.address)?,
     });
     connection.mark_authenticated();
     *known = Some(KnownCredentials {
@@ -121,13 +122,17 @@ fn caller_of_certificate(server: &HttpServer, key: TokenHash) -> Result<Caller, 
         let user = Some((format!("(node {id})"), key));
         return Ok(Caller { rights: Rights::default(), user, kind: CallerKind::Member(id) });
     }
-    let identity = identify(key, &server.options, &*server.backend);
+    let identity = identify_user(key, &*server.backend);
     let unknown =
         "no user has this client certificate: create one with `flotilla user create --cert`";
     caller_of(identity, key, unknown)
 }
 
-fn caller_of_header(server: &HttpServer, header: Option<&HeaderValue>) -> Result<Caller, Problem> {
+fn caller_of_header(
+    server: &HttpServer,
+    header: Option<&HeaderValue>,
+    client: IpAddr,
+) -> Result<Caller, Problem> {
     let Some(text) = header.and_then(|header| parse_credentials(header.as_bytes())) else {
         return Err(unauthorized("invalid Authorization header: expected Bearer TOKEN"));
     };
@@ -136,7 +141,7 @@ fn caller_of_header(server: &HttpServer, header: Option<&HeaderValue>) -> Result
         let user = Some(("(cluster secret)".to_owned(), token));
         return Ok(Caller { rights: Rights::default(), user, kind: CallerKind::Joiner });
     }
-    let identity = identify(token, &server.options, &*server.backend);
+    let identity = identify(token, client, &server.options, &*server.backend);
     let has_no_user = matches!(identity, Identity::Unverified | Identity::Unknown);
     if has_no_user && server.backend.is_join_token(token)? {
         let user = Some(("(join token)".to_owned(), token));

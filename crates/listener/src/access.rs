@@ -1,9 +1,14 @@
 //! Tokens and their users.
 
 use crate::options::ListenerOptions;
+use flotilla_host::route::is_local;
 use flotilla_protocol::access::{Rights, TokenHash};
 use flotilla_runtime::handle::NodeHandle;
+use std::net::IpAddr;
+use std::sync::Once;
 use std::time::Duration;
+
+const LOG_TARGET: &str = "flotilla_server::listener::access";
 
 /// How long a join token works by default.
 pub const JOIN_TOKEN_LIFETIME: Duration = Duration::from_secs(86_400);
@@ -37,10 +42,56 @@ pub enum Identity {
     Unknown,
 }
 
-pub fn identify(token: TokenHash, options: &ListenerOptions, users: &dyn Users) -> Identity {
-    if options.local_token == Some(token) {
-        return Identity::Local;
+/// The token of commands on this machine, by the place of its file.
+#[derive(Clone, Copy)]
+pub enum LocalToken {
+    /// Only this machine can read the file. An operator may pass it on, such as from a container
+    /// to its host, so another address only causes a warning.
+    InRuntimeDirectory(TokenHash),
+    /// Other machines may read the file, in a snapshot or on a shared volume.
+    InDataDirectory(TokenHash),
+}
+
+impl LocalToken {
+    pub fn is(self, token: TokenHash) -> bool {
+        let (LocalToken::InRuntimeDirectory(own) | LocalToken::InDataDirectory(own)) = self;
+        own == token
     }
+
+    fn works_from(self, client: IpAddr) -> bool {
+        static WARNING: Once = Once::new();
+        if is_local(client) {
+            return true;
+        }
+        if let LocalToken::InDataDirectory(_) = self {
+            return false;
+        }
+        WARNING.call_once(|| {
+            tracing::warn!(
+                target: LOG_TARGET,
+                "a client at {client} uses the local token, which is meant for this machine: give \
+                 it a user with `flotilla user create`, or restart this node to end the token"
+            );
+        });
+        true
+    }
+}
+
+/// `client` is the address from which the token comes.
+pub fn identify(
+    token: TokenHash,
+    client: IpAddr,
+    options: &ListenerOptions,
+    users: &dyn Users,
+) -> Identity {
+    match options.local_token {
+        Some(local) if local.is(token) && local.works_from(client) => Identity::Local,
+        _ => identify_user(token, users),
+    }
+}
+
+/// Like [`identify`], without the local token.
+pub fn identify_user(token: TokenHash, users: &dyn Users) -> Identity {
     if let Some((name, rights)) = users.user_of(token) {
         return Identity::User { name, rights };
     }

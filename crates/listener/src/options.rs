@@ -1,5 +1,6 @@
 //! The settings of a listener for clients.
 
+use crate::access::LocalToken;
 use crate::audit::AuditLog;
 use crate::old_tokens::OldTokenUses;
 use crate::per_thread::PerThread;
@@ -23,7 +24,7 @@ pub struct ListenerOptions {
     /// Whether requests without credentials get 401. Otherwise they have all rights.
     pub require_credentials: bool,
     /// The token of commands on this machine, which has all rights.
-    pub local_token: Option<TokenHash>,
+    pub local_token: Option<LocalToken>,
     /// The token of nodes that have the same `--cluster-secret`.
     pub secret_token: Option<TokenHash>,
     /// Accepts TLS connections.

@@ -87,7 +87,7 @@ impl<'a> Access<'a> {
 
     fn identify(&self, token: Option<TokenHash>) -> Identity {
         match token {
-            Some(token) => identify(token, &self.server.options, &self.server.node),
+            Some(token) => identify(token, self.address, &self.server.options, &self.server.node),
             None if self.server.options.require_credentials => Identity::Unknown,
             None => Identity::User { name: DEFAULT_USER.to_owned(), rights: Rights::ADMIN },
         }

@@ -3,7 +3,7 @@
 
 use crate::{RedisServer, surplus};
 use flotilla_api::http::TIMEOUT_DEFAULT;
-use flotilla_listener::access::{Identity, identify};
+use flotilla_listener::access::{Identity, identify_user};
 use flotilla_listener::clients::Client;
 use flotilla_protocol::access::TokenHash;
 use flotilla_protocol::terms::POP_SETTLE_TIME;
@@ -156,8 +156,10 @@ impl Activity {
             unread_time: elapsed(self.unread_since.get()),
             cut_off_time: elapsed(server.cut_off_since.get()),
         };
-        let is_revoked =
-            |token| matches!(identify(token, &server.options, &server.node), Identity::Unknown);
+        let is_revoked = |token| {
+            let is_local = server.options.local_token.is_some_and(|local| local.is(token));
+            !is_local && matches!(identify_user(token, &server.node), Identity::Unknown)
+        };
         let is_overdue = self.is_overdue.get()
             || self.dismissal.is_urgent()
             || situation.is_overdue()

@@ -81,8 +81,7 @@ impl PutArgs {
             request = request.header("if-none-match", "*");
         }
         let request = request.in_database(self.database.space());
-        let sent = self.target.client().send(&request).await;
-        let response = sent.map_err(|error| self.target.explain(error))?;
+        let response = self.target.client().send(&request).await?;
         if response.status == 412 && self.if_absent {
             return Err(anyhow!("the key already exists").into());
         }

@@ -73,6 +73,7 @@ fn tokens_are_required_except_on_the_machine_of_the_node() {
             .args(arguments)
             .args(["--endpoint", &url])
             .env("FLOTILLA_TOKEN", &admin)
+            .env("XDG_RUNTIME_DIR", elsewhere.path())
             .current_dir(&elsewhere);
         command.envs(ca.then_some(("FLOTILLA_CA", &authority))).output().expect("the binary runs")
     };

@@ -3,6 +3,7 @@
 //! ```text
 //! DIR/flotilla-data   one line with the format; written before all other files
 //! DIR/node-key        the private key by which other nodes know this one
+//! DIR/local-token     for commands on this machine, if the node has no runtime directory
 //! DIR/log/            the Raft log, with the node's identity; its LOCK excludes a second process
 //! DIR/store/          the state store
 //! DIR/superseded      the cluster has used another copy of the directory; the node does not start
@@ -137,11 +138,7 @@ impl DataDir {
         // have another owner.
         let is_public = || fs::metadata(path).is_ok_and(|metadata| metadata.mode() & 0o001 != 0);
         if fs::set_permissions(path, Permissions::from_mode(0o700)).is_err() && is_public() {
-            tracing::warn!(
-                target: LOG_TARGET,
-                "other users can read the data and the private keys: run `chmod o= {}`",
-                path.display()
-            );
+            keep_files_private(path);
         }
         Ok(())
     }
@@ -183,6 +180,10 @@ impl DataDir {
         path.join("node-key")
     }
 
+    pub fn local_token_file(path: &Path) -> PathBuf {
+        path.join("local-token")
+    }
+
     /// The format in the marker file; `None` if the file is damaged.
     pub fn parse_marker(text: &[u8]) -> Option<u32> {
         std::str::from_utf8(text).ok()?.strip_suffix('\n')?.strip_prefix(MARKER_START)?.parse().ok()
@@ -200,6 +201,19 @@ impl DataDir {
 
     pub fn path(&self) -> &Path {
         &self.path
+    }
+}
+
+/// For a directory that other users can enter, such as the volume of the container image.
+fn keep_files_private(path: &Path) {
+    rustix::process::umask(Mode::RWXG | Mode::RWXO);
+    let mut entries = fs::read_dir(path).into_iter().flatten().flatten();
+    if entries.any(|entry| entry.metadata().is_ok_and(|metadata| metadata.mode() & 0o004 != 0)) {
+        tracing::warn!(
+            target: LOG_TARGET,
+            "other users can read the data and the private keys: run `chmod o= {}/*`",
+            path.display()
+        );
     }
 }
 

@@ -28,7 +28,8 @@ pub(super) async fn serve(
     let Some(mut socket) = open(&shared.options, socket).await? else { return Ok(()) };
     // A valid token exempts the connection from the limit on unauthenticated ones.
     let log_in = |token| {
-        if let Identity::Local | Identity::User { .. } = identify(token, &shared.options, node) {
+        let identity = identify(token, from, &shared.options, node);
+        if let Identity::Local | Identity::User { .. } = identity {
             client.mark_authenticated();
         }
     };

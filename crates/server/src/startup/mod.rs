@@ -84,6 +84,8 @@ pub struct Started {
     pub shared_flags: Vec<String>,
     /// Whether clients must use HTTPS.
     pub requires_tls: bool,
+    /// Whether Redis clients must use TLS.
+    pub resp_requires_tls: bool,
     pub requires_credentials: bool,
     pub data_dir: PathBuf,
     /// The memory budget.
@@ -156,6 +158,9 @@ async fn start_and_serve(
         opened = start.open_data(&mut data_dir, &sockets.peer) => opened?,
     };
     drop(start_lock);
+    if let Some(access) = &mut start.local_access {
+        access.fall_back_to(&data_dir);
+    }
     if let Some(api) = api_01 {
         api.warn();
     }
@@ -275,7 +280,7 @@ impl Start {
             first_users: config.first_users.clone(),
             host_names: config.host_names.clone(),
             require_credentials: config.require_credentials,
-            local_token: self.local_access.as_ref().map(|local| TokenHash(local.token().sha256())),
+            local_token: self.local_access.as_ref().map(LocalAccess::token),
             secret_token: config
                 .cluster_secret
                 .as_ref()
@@ -332,6 +337,7 @@ impl Start {
             advertised_sentinel,
             shared_flags: shared_flags(self.config.shared_settings()),
             requires_tls: self.config.requires_tls,
+            resp_requires_tls: redis.is_some_and(|redis| redis.requires_tls),
             requires_credentials: self.config.require_credentials,
             data_dir: self.config.data_dir.clone(),
             memory_bytes: self.config.limits.memory.total_bytes,
@@ -457,7 +463,9 @@ fn create_local_access(config: &ServerConfig, http: SocketAddr) -> Option<LocalA
     if !config.require_credentials && http.ip().is_loopback() {
         return None;
     }
-    LocalAccess::create(http, config).inspect_err(|error| tracing::warn!("{error}")).ok()
+    LocalAccess::create(http, config)
+        .inspect_err(|error| tracing::warn!("commands on this machine need a token: {error}"))
+        .ok()
 }
 
 fn find_data_dir(config: &ServerConfig) -> Result<DataDir, ServerError> {

@@ -58,8 +58,7 @@ impl GetArgs {
             None => {
                 let request = self.request(if self.stale { "?consistency=stale" } else { "" })?;
                 let retry = Retry::first_request(self.target.timeout);
-                let sent = retry.send(&self.target.client(), &request).await;
-                sent.map_err(|error| self.target.explain(error))?
+                retry.send(&self.target.client(), &request).await?
             }
         };
         if response.status == 304 {

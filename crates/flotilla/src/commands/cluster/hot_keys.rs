@@ -9,8 +9,7 @@ use flotilla_console::output::warn;
 use flotilla_protocol::status::{HotKeyList, ListedHotKey};
 
 pub(super) async fn run(ShowArgs { json, target }: ShowArgs) -> Result<(), CommandError> {
-    let body = target.client().get("/v1/cluster/hot-keys").await;
-    let body = body.map_err(|error| target.explain(error))?;
+    let body = target.client().get("/v1/cluster/hot-keys").await?;
     if json {
         return print_json(&body);
     }

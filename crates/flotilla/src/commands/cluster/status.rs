@@ -39,7 +39,7 @@ impl StatusArgs {
         let ShowArgs { json, target } = self.show;
         let client = target.client();
         if !self.watch {
-            let body = client.get("/v1/cluster").await.map_err(|error| target.explain(error))?;
+            let body = client.get("/v1/cluster").await?;
             return if json {
                 print_json(&body)
             } else {
