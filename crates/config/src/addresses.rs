@@ -6,7 +6,7 @@ use crate::{
 };
 use flotilla_api::secret;
 use flotilla_client::{Endpoint, look_up};
-use flotilla_host::route::source_address;
+use flotilla_host::route::{address_in_first_network, source_address};
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
@@ -19,6 +19,7 @@ pub(super) struct Addresses {
     pub(super) peer: SocketAddr,
     pub(super) advertised_http: Option<String>,
     pub(super) advertised_peer: Option<String>,
+    pub(super) has_guessed_host: bool,
     pub(super) redis: Option<RedisConfig>,
     pub(super) aliases: Aliases,
 }
@@ -38,17 +39,27 @@ impl Addresses {
         if http == peer && http.port() != 0 {
             return invalid("--peer-addr", peer, "an address other than --http-addr");
         }
+        let hosts = Hosts::new(settings, routes, &[http, peer])?;
         let given = settings.advertise_http.clone();
-        let advertised_http = advertised("--advertise-http", given, "--http-addr", http, &routes)?;
+        let advertised_http = advertised("--advertise-http", given, "--http-addr", http, &hosts)?;
         let given = settings.advertise_peer.clone();
-        let advertised_peer = advertised("--advertise-peer", given, "--peer-addr", peer, &routes)?;
-        let mut redis = check_redis(settings, &[http, peer], &routes, &mut aliases)?;
+        let advertised_peer = advertised("--advertise-peer", given, "--peer-addr", peer, &hosts)?;
+        let mut redis = check_redis(settings, &[http, peer], &hosts, &mut aliases)?;
         let sentinel =
-            check_sentinel(settings, redis.as_ref(), &[http, peer], &routes, &mut aliases)?;
+            check_sentinel(settings, redis.as_ref(), &[http, peer], &hosts, &mut aliases)?;
         if let Some(redis) = &mut redis {
             redis.sentinel = sentinel;
         }
-        Ok(Addresses { http, peer, advertised_http, advertised_peer, redis, aliases })
+        let has_guessed_host = hosts.guessed.get().is_some();
+        Ok(Addresses {
+            http,
+            peer,
+            advertised_http,
+            advertised_peer,
+            has_guessed_host,
+            redis,
+            aliases,
+        })
     }
 
     /// The names of `--host-names`, and those in the addresses.
@@ -72,7 +83,7 @@ impl Addresses {
 fn check_redis(
     settings: &Settings,
     taken: &[SocketAddr],
-    routes: &Routes,
+    hosts: &Hosts,
     aliases: &mut Aliases,
 ) -> Result<Option<RedisConfig>, ConfigError> {
     let given = settings.advertise_resp.clone();
@@ -87,7 +98,7 @@ fn check_redis(
         let expected = "an address other than --http-addr and --peer-addr";
         return invalid("--resp-addr", address, expected);
     }
-    let advertised = advertised("--advertise-resp", given, "--resp-addr", address, routes)?;
+    let advertised = advertised("--advertise-resp", given, "--resp-addr", address, hosts)?;
     Ok(Some(RedisConfig {
         address,
         advertised,
@@ -101,7 +112,7 @@ fn check_sentinel(
     settings: &Settings,
     redis: Option<&RedisConfig>,
     taken: &[SocketAddr],
-    routes: &Routes,
+    hosts: &Hosts,
     aliases: &mut Aliases,
 ) -> Result<Option<SentinelConfig>, ConfigError> {
     let mut given = settings.advertise_sentinel.clone();
@@ -126,11 +137,78 @@ fn check_sentinel(
     }
     Ok(Some(SentinelConfig {
         address,
-        advertised: advertised("--advertise-sentinel", given, "--sentinel-addr", address, routes)?,
+        advertised: advertised("--advertise-sentinel", given, "--sentinel-addr", address, hosts)?,
         requires_tls: !settings.allows_plain(address),
         master_name: master_name.unwrap_or(MASTER_NAME_DEFAULT).to_owned(),
         lists_replicas: settings.sentinel_replicas.unwrap_or(true),
     }))
+}
+
+/// Chooses the host of a listener that has no advertised address of its own.
+struct Hosts<'a> {
+    /// That of `--advertise-host`.
+    given: Option<String>,
+    routes: Routes<'a>,
+    /// The first host under which another listener is known.
+    known: Option<String>,
+    /// Set when a listener has no route.
+    guessed: OnceCell<Option<String>>,
+}
+
+impl<'a> Hosts<'a> {
+    fn new(
+        settings: &Settings,
+        routes: Routes<'a>,
+        bound: &[SocketAddr],
+    ) -> Result<Hosts<'a>, ConfigError> {
+        let given = settings.advertise_host.as_deref().map(check_host).transpose()?;
+        let advertised = [
+            &settings.advertise_peer,
+            &settings.advertise_http,
+            &settings.advertise_resp,
+            &settings.advertise_sentinel,
+        ];
+        let advertised = advertised.into_iter().flatten().filter_map(|text| text.rsplit_once(':'));
+        let bound = bound.iter().map(SocketAddr::ip);
+        let bound = bound.filter(|ip| !ip.is_unspecified() && !ip.is_loopback());
+        let known = advertised.map(|(host, _)| host.to_owned()).chain(bound.map(as_host)).next();
+        Ok(Hosts { given, routes, known, guessed: OnceCell::new() })
+    }
+
+    /// For a listener on all addresses. It is the address that routes to the members of `--join`,
+    /// or to other networks. A container may have no such route.
+    fn choose(&self, bound: SocketAddr) -> Option<String> {
+        let routed = self.routes.reachable_host(bound).map(as_host);
+        routed.or_else(|| self.guessed.get_or_init(|| self.guess()).clone())
+    }
+
+    fn guess(&self) -> Option<String> {
+        // The name of a member may resolve later, and then shows the right address.
+        if self.known.is_some() || !self.routes.join.is_empty() {
+            return self.known.clone();
+        }
+        let address = address_in_first_network().unwrap_or(Ipv4Addr::LOCALHOST.into());
+        tracing::warn!(
+            target: LOG_TARGET,
+            "this machine has no default route, so this node advertises {address}: if others \
+             cannot reach it there, set --advertise-host"
+        );
+        Some(as_host(address))
+    }
+}
+
+/// Returns the value of `--advertise-host` as it is written before a port.
+fn check_host(text: &str) -> Result<String, ConfigError> {
+    let host = text.parse().map_or_else(|_| text.to_owned(), as_host);
+    if !is_host_and_port(&format!("{host}:{HTTP_PORT}")) {
+        let expected = "a name or an IP address that others can reach, without a port";
+        return invalid("--advertise-host", text, expected);
+    }
+    Ok(host)
+}
+
+fn as_host(address: IpAddr) -> String {
+    if address.is_ipv6() { format!("[{address}]") } else { address.to_string() }
 }
 
 /// This machine's addresses on the routes to the members of `--join`. Names are looked up at most
@@ -212,30 +290,28 @@ fn address(
     Ok(first)
 }
 
-/// The advertised HOST:PORT. By default, a node that listens on all addresses uses the one that
-/// routes to the members of `--join`, or to other networks.
+/// The advertised HOST:PORT. `None` means the address of the listener.
 fn advertised(
     setting: &'static str,
     given: Option<String>,
     bound_setting: &'static str,
     bound: SocketAddr,
-    routes: &Routes,
+    hosts: &Hosts,
 ) -> Result<Option<String>, ConfigError> {
-    match given {
-        Some(text) if is_host_and_port(&text) => Ok(Some(text)),
-        Some(text) => invalid(setting, text, "HOST:PORT that other machines can reach"),
-        None if !bound.ip().is_unspecified() => Ok(None),
-        None => match routes.reachable_host(bound) {
-            Some(ip) if bound.port() != 0 => {
-                Ok(Some(SocketAddr::new(ip, bound.port()).to_string()))
-            }
-            _ => invalid(
-                bound_setting,
-                bound,
-                format!("also {setting} HOST:PORT, the address where other nodes reach this one"),
-            ),
-        },
-    }
+    let host = match given {
+        Some(text) if is_host_and_port(&text) => return Ok(Some(text)),
+        Some(text) => return invalid(setting, text, "HOST:PORT that other machines can reach"),
+        None if hosts.given.is_some() && !bound.ip().is_loopback() => hosts.given.clone(),
+        None if bound.ip().is_unspecified() => hosts.choose(bound),
+        None => return Ok(None),
+    };
+    let missing = match (host, bound.port()) {
+        (_, 0) => format!("{setting} HOST:PORT"),
+        (None, _) => format!("--advertise-host HOST or {setting} HOST:PORT"),
+        (Some(host), port) => return Ok(Some(format!("{host}:{port}"))),
+    };
+    let expected = format!("also {missing}, the address where other nodes reach this one");
+    invalid(bound_setting, bound, expected)
 }
 
 pub(super) fn join_target(url: &str) -> Result<Endpoint, ConfigError> {

@@ -70,6 +70,8 @@ pub struct ServerConfig {
     pub advertise_http: Option<String>,
     /// The default is the address of the listener.
     pub advertise_peer: Option<String>,
+    /// Whether neither a route nor a setting has decided the host of an advertised address.
+    pub has_guessed_host: bool,
     pub redis: Option<RedisConfig>,
     /// Includes the advertised names.
     pub host_names: Vec<String>,
@@ -248,6 +250,7 @@ impl Settings {
             aliases: addresses.aliases,
             advertise_http: addresses.advertised_http,
             advertise_peer: addresses.advertised_peer,
+            has_guessed_host: addresses.has_guessed_host,
             redis: addresses.redis,
             sets_host_names: self.host_names.is_some_and(|names| !names.is_empty()),
             api: self.api,

@@ -119,6 +119,10 @@ pub struct Settings {
     #[arg(long, value_enum, value_name = "USERS", env = "FLOTILLA_SCRIPTS")]
     #[arg(help_heading = SECURITY)]
     pub scripts: Option<Scripts>,
+    /// Name or IP address under which others reach all ports of this node, except those on
+    /// loopback. The next four flags override it.
+    #[arg(long, value_name = "HOST", env = "FLOTILLA_ADVERTISE_HOST", help_heading = ADDRESSES)]
+    pub advertise_host: Option<String>,
     /// Address where others reach the HTTP API [default: --http-addr].
     #[arg(long, value_name = "HOST:PORT", env = "FLOTILLA_ADVERTISE_HTTP")]
     #[arg(help_heading = ADDRESSES)]

@@ -140,6 +140,25 @@ fn node_on_all_addresses_advertises_the_one_that_reaches_others() {
 }
 
 #[test]
+fn one_advertised_host_serves_all_ports_that_are_not_on_loopback() {
+    let check = |text: &str| file::parse_settings(text).expect("known settings").check();
+    let ports = "http-addr = '0.0.0.0:1'\nresp-addr = '0.0.0.0:2'\nadvertise-resp = 'proxy:4'\n\
+                 sentinel-addr = '127.0.0.1:3'";
+    for (given, host) in [("db1", "db1"), ("::1", "[::1]"), ("[::1]", "[::1]")] {
+        let config = check(&format!("{ports}\nadvertise-host = '{given}'")).expect(given);
+        assert_eq!(config.advertise_http, Some(format!("{host}:1")));
+        assert_eq!(config.advertise_peer, Some(format!("{host}:{PEER_PORT}")));
+        let redis = config.redis.expect("a listener");
+        assert_eq!(redis.advertised.as_deref(), Some("proxy:4"));
+        assert_eq!(redis.sentinel.expect("a Sentinel").advertised, None);
+    }
+    for given in ["db1:7070", "0.0.0.0", "::", "http://db1"] {
+        let error = error(|s| s.advertise_host = Some(given.to_owned()));
+        assert!(error.starts_with("invalid --advertise-host"), "{error}");
+    }
+}
+
+#[test]
 fn errors_name_the_setting() {
     assert!(
         error(|s| s.advertise_resp = Some("127.0.0.1:6380".to_owned())).contains("--resp-addr too")

@@ -122,7 +122,9 @@ fn announce(started: &Started) {
     if let Some(FirstAccess { admin, .. }) = &started.first_access {
         lines.push(format!("admin token, shown only once: {}", admin.as_str()));
     }
-    if started.kind == StartKind::CreatedCluster && !started.has_cluster_secret {
+    if next_steps::is_single_container(started) {
+        lines.push(next_steps::first_connection(started));
+    } else if started.kind == StartKind::CreatedCluster && !started.has_cluster_secret {
         lines.push(next_steps::next_node(started));
     }
     output::STDOUT.push(lines.join("\n") + "\n");

@@ -16,6 +16,31 @@ pub(crate) fn sudo() -> &'static str {
     if std::env::var_os("SUDO_USER").is_some() { "sudo " } else { "" }
 }
 
+/// Whether the node listens on all addresses, but advertises loopback, as behind the published
+/// ports of a container. No node outside can join it.
+pub(super) fn is_single_container(started: &Started) -> bool {
+    started.http.ip().is_unspecified()
+        && is_loopback(&started.advertised_http)
+        && is_loopback(&started.advertised_peer)
+}
+
+/// The URLs for a browser and for a Redis client.
+pub(super) fn first_connection(started: &Started) -> String {
+    let mut lines = Vec::new();
+    if started.requires_credentials {
+        let advice = "On this machine or in this container, `flotilla user create` prints a TOKEN.";
+        lines.push(advice.to_owned());
+    }
+    let secure = if started.requires_tls { "s" } else { "" };
+    lines.push(format!("Dashboard: http{secure}://{}", started.advertised_http));
+    if let Some(address) = &started.advertised_resp {
+        let secure = if started.resp_requires_tls { "s" } else { "" };
+        let password = if started.requires_credentials { "default:TOKEN@" } else { "" };
+        lines.push(format!("Redis URL: redis{secure}://{password}{address}"));
+    }
+    lines.join("\n")
+}
+
 /// How to start a second node with the same listeners and settings.
 pub(super) fn next_node(started: &Started) -> String {
     let http = &started.advertised_http;

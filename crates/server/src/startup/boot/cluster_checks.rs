@@ -30,6 +30,24 @@ pub(super) fn check_join(config: &ServerConfig, profile: &NodeProfile) -> Result
     Ok(())
 }
 
+/// A member may start before its network is complete. It must not move to a guessed address then.
+pub(super) fn check_guessed_host(
+    identity: &Identity,
+    profile: &NodeProfile,
+) -> Result<(), ServerError> {
+    let Ok(Some(control)) = identity.last_control() else { return Ok(()) };
+    match control.nodes.get(&identity.node) {
+        Some(last) if last.profile.peer != profile.peer && control.members().count() > 1 => {
+            Err(ServerError::Mismatch(format!(
+                "the other nodes know this one at {}, but this machine has no default route now: \
+                 start it when the network is up, or set --advertise-host",
+                last.profile.peer
+            )))
+        }
+        _ => Ok(()),
+    }
+}
+
 /// Asks the nodes of `--join` for their cluster. A single node also tries its token: it may have
 /// created a cluster by mistake.
 pub(super) async fn find_cluster(

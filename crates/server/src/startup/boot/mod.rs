@@ -8,7 +8,7 @@ mod storage;
 use super::second_cluster;
 use crate::startup::ServerError;
 use crate::startup::join::{self, JoinError, Seeds};
-use cluster_checks::{check_cluster, check_join, find_cluster};
+use cluster_checks::{check_cluster, check_guessed_host, check_join, find_cluster};
 use flotilla_config::ClusterSecret;
 use flotilla_config::{REPLICAS_DEFAULT, SHARDS_DEFAULT, ServerConfig};
 use flotilla_control::ControlState;
@@ -52,6 +52,9 @@ pub(crate) async fn start_up(
     let inspection = inspect(config, data_dir, options, progress).await?;
     let key_file = DataDir::key_file(data_dir.path());
     if let Some(identity) = &inspection.member {
+        if config.has_guessed_host {
+            check_guessed_host(identity, profile)?;
+        }
         progress.set("looking for the cluster");
         // A new key is not stored yet, because the start may still be refused.
         let key = NodeKey::load(&key_file, |_| Ok(()))?;
