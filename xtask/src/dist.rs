@@ -233,7 +233,9 @@ fn image(binary: &Path, files: &Path, version: &str) -> Result<String> {
     fs::copy(files.join(LICENSES), root.join(LICENSES))?;
     copy_libraries(binary, &root)?;
     copy_authorities(&root)?;
-    // New volumes get the owner of the directory.
+    // Any user of `--user` can run it. New volumes get the owner and the mode of the directory.
+    run_in(&root, Command::new("chmod").args(["-R", "go=u,go-w", "."]))?;
+    run_in(&root, Command::new("chmod").args(["1777", "tmp", "var/lib/flotilla"]))?;
     let owned = [
         "--owner=65532",
         "--group=65532",

@@ -13,6 +13,8 @@ const DAEMON: &str = r#"mount -t tmpfs tmpfs /run && exec dockerd --config-file 
     --cgroup-parent flotilla-test"#;
 /// The user's own settings must not lead to another daemon.
 const AS_CLIENT: &str = r#"env -i PATH="$PATH" HOME="$PWD" DOCKER_HOST="unix://$PWD/docker.sock""#;
+const IMAGE: &str = concat!("flotilla:", env!("CARGO_PKG_VERSION"));
+const AS_IN_A_POD: &str = "--read-only --cap-drop ALL --security-opt no-new-privileges";
 
 /// The daemon has its own process namespace, so its containers end with it.
 fn start_daemon() -> Machines {
@@ -35,24 +37,105 @@ fn start_daemon() -> Machines {
     machines
 }
 
+fn docker(line: &str) -> String {
+    format!("{AS_CLIENT} docker {line}")
+}
+
+/// One test, because the daemon and the image take most of the time.
 #[test]
-#[ignore = "needs root, iproute2, iptables, redis-tools, Docker and docker-compose"]
+#[ignore = "needs root, iproute2, iptables, curl, redis-tools, Docker and docker-compose"]
 fn docker_loads_the_image_and_runs_a_node_and_the_cluster_of_compose() {
     let machines = start_daemon();
     let image = machines.directory(0).join("image.tar");
     let [binary, image] = [&machines.binary, &image].map(|path| path.to_str().expect("text"));
     run(env!("CARGO"), &["xtask", "image", binary, image]).expect("an image");
-    let docker = |line: &str| format!("{AS_CLIENT} docker {line}");
     machines.output(0, &docker("load -i image.tar"));
 
-    // With the restrictions of a pod.
-    let limits = "--read-only --cap-drop ALL --security-opt no-new-privileges -v /run/flotilla";
-    let version = env!("CARGO_PKG_VERSION");
-    machines.output(0, &docker(&format!("run -d --name one {limits} flotilla:{version}")));
-    machines.repeat(0, &docker("logs one"), "has created cluster");
-    machines.output(0, &docker("exec one /flotilla put k v"));
-    machines.output(0, &docker("rm --force one"));
+    for flags in ["", AS_IN_A_POD, "--user 1000"] {
+        owner_creates_a_user_for_a_redis_client(&machines, flags);
+    }
+    default_command_needs_no_network_and_admits_only_the_owner(&machines);
+    line_of_the_manual_ends_with_working_urls(&machines);
+    each_long_command_ends_at_a_signal(&machines);
+    machines.output(0, &docker("stop flotilla"));
+    compose_runs_a_cluster(&machines);
+}
 
+fn owner_creates_a_user_for_a_redis_client(machines: &Machines, flags: &str) {
+    let redis = "-e FLOTILLA_RESP_ADDR=0.0.0.0:6380 -p 127.0.0.1:6380:6380";
+    machines.output(0, &docker(&format!("run -d --name one {flags} {redis} {IMAGE}")));
+    machines.repeat(0, &docker("logs one"), "has created cluster");
+    let token = machines.output(0, &docker("exec one /flotilla user create app --write="));
+    let authority = machines.output(0, &docker("exec one /flotilla cluster ca"));
+    fs::write(machines.directory(0).join("ca.pem"), authority).expect("written");
+    let client = format!("redis-cli -p 6380 --tls --cacert ca.pem -a {}", token.trim());
+    machines.repeat(0, &format!("{client} set k v"), "OK");
+    assert_eq!(stop(machines, "one"), "0", "{flags}");
+}
+
+fn default_command_needs_no_network_and_admits_only_the_owner(machines: &Machines) {
+    let flags = "--network none --read-only --user 1000:1000";
+    machines.output(0, &docker(&format!("run -d --name one {flags} {IMAGE}")));
+    machines.repeat(0, &docker("logs one"), "has created cluster");
+    machines.output(0, &docker("exec one /flotilla user create app"));
+    machines.output(0, &docker("exec --user 0 one /flotilla user list"));
+    let (_, output) = machines.command(0, &docker("exec --user 1001 one /flotilla user list"));
+    assert!(output.contains("as the node's user"), "{output}");
+    // The volume belongs to another user, so the node cannot make it private as a whole.
+    let public = "find docker/volumes -path \"*/_data/*\" -uid 1000 -perm /077";
+    assert_eq!(machines.output(0, public), "");
+    assert_eq!(stop(machines, "one"), "0");
+}
+
+/// Leaves the container `flotilla` running.
+fn line_of_the_manual_ends_with_working_urls(machines: &Machines) {
+    let manual = include_str!("../../../../docs/operations/install.md").replace("\\\n", "");
+    let line = manual.lines().find_map(|line| line.trim().strip_prefix("docker run "));
+    machines.output(0, &docker(&format!("run -d {}", line.expect("an example"))));
+    let output = machines.repeat(0, &docker("logs flotilla"), "Redis URL: ");
+    let url = |label: &str| {
+        let line = output.lines().find(|line| line.starts_with(label)).expect("it is printed");
+        assert!(manual.contains(line), "{line}");
+        &line[label.len()..]
+    };
+    machines.repeat(0, &format!("redis-cli -u {} set greeting hello", url("Redis URL: ")), "OK");
+    let page = machines.output(0, &format!("curl -sfL --noproxy 127.0.0.1 {}", url("Dashboard: ")));
+    assert!(page.contains("<html"), "{page}");
+}
+
+/// Each command is the first process of its container.
+fn each_long_command_ends_at_a_signal(machines: &Machines) {
+    // With a part of the output that shows that the command runs, and the exit code.
+    let commands = [
+        ("TERM", "watch --initial", "greeting", "143"),
+        ("INT", "watch --initial", "greeting", "130"),
+        ("TERM", "cluster status --watch", "shard", "143"),
+        ("TERM", "bench put --rate 10 --duration 1h", "FLOTILLA_STARTED", "143"),
+        ("TERM", "put key -", "FLOTILLA_STARTED", "143"),
+        ("TERM", "import", "FLOTILLA_STARTED", "143"),
+        ("TERM", "lock name -- /flotilla watch --initial", "greeting", "143"),
+        ("TERM", "backup --follow /tmp/archive", "stored the point", "0"),
+        ("TERM", "demo --nodes 1 --dir /tmp/demo", "Ctrl-C", "0"),
+    ];
+    for (signal, command, word, code) in commands {
+        // An unknown variable causes a warning, also from commands that print nothing else.
+        let flags = format!("--stop-signal {signal} --user 1000 -e FLOTILLA_STARTED=1 -i");
+        let line = format!("run -d --name one --network container:flotilla {flags} {IMAGE}");
+        machines.output(0, &docker(&format!("{line} {command}")));
+        machines.repeat(0, &docker("logs one"), word);
+        assert_eq!(stop(machines, "one"), code, "{command}");
+    }
+}
+
+/// Stops and removes a container. Returns its exit code, which is 137 if Docker had to kill it.
+fn stop(machines: &Machines, name: &str) -> String {
+    machines.output(0, &docker(&format!("stop {name}")));
+    let code = machines.output(0, &docker(&format!("wait {name}")));
+    machines.output(0, &docker(&format!("rm {name}")));
+    code.trim().to_owned()
+}
+
+fn compose_runs_a_cluster(machines: &Machines) {
     let compose =
         |line: &str| format!("{AS_CLIENT} docker-compose -f {DEPLOY}/compose.yaml {line}");
     let status = "flotilla cluster status --endpoint 127.0.0.1:7072";

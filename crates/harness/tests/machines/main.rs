@@ -2,9 +2,12 @@
 //! network namespace.
 #![allow(clippy::disallowed_methods, reason = "real processes and files")]
 
+mod advertised;
 mod advice;
 mod docker;
+mod hangup;
 mod kubernetes;
+mod local_token;
 mod monitoring;
 mod name_server;
 mod names;
