@@ -2,10 +2,13 @@
 //! network namespace.
 #![allow(clippy::disallowed_methods, reason = "real processes and files")]
 
+mod advertised;
 mod advice;
 mod docker;
+mod hangup;
 mod kubernetes;
 mod load_balancer;
+mod local_token;
 mod monitoring;
 mod name_server;
 mod names;
