@@ -6,6 +6,7 @@
 
 mod addresses;
 mod cluster_secret;
+mod empty_variables;
 pub mod executor;
 mod file;
 mod first_users;
@@ -82,6 +83,8 @@ pub struct ServerConfig {
     pub join: Vec<Endpoint>,
     /// The name of the only node that may create a cluster. By default, any node may.
     pub first_node: Option<String>,
+    /// See [`Settings::empty_join_variable`].
+    pub empty_join_variable: Option<&'static str>,
     pub cluster_secret: Option<ClusterSecret>,
     /// Only for a new cluster.
     pub first_users: FirstUsers,
@@ -160,6 +163,8 @@ pub enum ConfigError {
     Invalid { setting: &'static str, value: String, expected: String },
     #[error("{given} needs {missing}: set both or neither, as flags, variables or in the file")]
     Incomplete { given: &'static str, missing: &'static str },
+    #[error("{name} is empty: give it a value, or remove it if this node should {risk}")]
+    EmptyVariable { name: &'static str, risk: &'static str },
     #[error("invalid --join-token: {0}")]
     JoinToken(String),
     /// Unlike `Invalid`, it does not quote the value.
@@ -195,6 +200,11 @@ impl ServerConfig {
 
     /// Whether a node without a cluster and without `--join` may create one.
     pub fn check_may_create(&self) -> Result<(), ConfigError> {
+        if let Some(name) = self.empty_join_variable
+            && self.join.is_empty()
+        {
+            return Err(ConfigError::EmptyVariable { name, risk: "create a new cluster" });
+        }
         if let Some(first) = &self.first_node
             && self.name.as_ref() != Some(first)
         {
@@ -254,6 +264,7 @@ impl Settings {
             scripts: self.scripts.unwrap_or_default(),
             join,
             first_node: self.first_node,
+            empty_join_variable: self.empty_join_variable,
             cluster_secret,
             first_users: first_users::read(self.first_users.as_deref().unwrap_or_default())?,
             join_token,

@@ -212,6 +212,10 @@ pub struct Settings {
     /// [default: from --memory-bytes].
     #[arg(long, value_name = "SIZE", env = "FLOTILLA_WATCH_HISTORY_BYTES", help_heading = LIMITS)]
     pub watch_history_bytes: Option<ByteSize>,
+    /// An empty variable whose value would have kept this node from creating a cluster.
+    #[arg(skip)]
+    #[serde(skip)]
+    pub empty_join_variable: Option<&'static str>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, ValueEnum)]
@@ -254,12 +258,14 @@ impl Settings {
     /// Adds the settings of the file of `--config`. `flags` and environment variables override it.
     ///
     /// # Errors
-    /// If the file cannot be read or has an invalid setting.
-    pub fn load(self, flags: &ArgMatches) -> Result<Settings, ConfigError> {
-        let Some(path) = &self.config else { return Ok(self) };
-        let mut settings = read_settings(path)?;
-        settings.update_from_arg_matches(flags).expect("the flags are already parsed");
-        Ok(settings)
+    /// If the file cannot be read or has an invalid setting, or a variable must not be empty.
+    pub fn load(mut self, flags: &ArgMatches) -> Result<Settings, ConfigError> {
+        if let Some(path) = &self.config {
+            self = read_settings(path)?;
+            self.update_from_arg_matches(flags).expect("the flags are already parsed");
+        }
+        self.check_empty_variables()?;
+        Ok(self)
     }
 }
 

@@ -26,6 +26,7 @@ fn sample_file_has_all_settings_with_defaults() {
         .collect();
     let all = Settings {
         config: Some(PathBuf::new()),
+        empty_join_variable: Some(""),
         ..file::parse_settings(&uncommented).expect("valid settings")
     };
     let debug = format!("{all:?}");
@@ -37,6 +38,29 @@ fn sample_file_has_all_settings_with_defaults() {
         s.replicas = Some(REPLICAS_DEFAULT);
     });
     assert_eq!(sample.check(), defaults.check());
+}
+
+#[test]
+fn each_size_may_be_a_number() {
+    let command = Settings::augment_args(clap::Command::new("serve"));
+    let is_size =
+        |flag: &&clap::Arg| flag.get_value_names().is_some_and(|names| names[0] == "SIZE");
+    let names =
+        Vec::from_iter(command.get_arguments().filter(is_size).flat_map(clap::Arg::get_long));
+    assert!(names.contains(&"memory-bytes"));
+    for name in names {
+        let parse = |value| file::parse_settings(&format!("{name} = {value}"));
+        // Helm writes large integers with an exponent.
+        for (number, text) in
+            [("1_073_741_824", "'1GiB'"), ("1.073741824e+09", "'1GiB'"), ("0", "'0'")]
+        {
+            assert_eq!(parse(number), Ok(parse(text).expect("a size")));
+        }
+        for invalid in ["-1", "1.5", "nan", "1e30", "true"] {
+            let error = parse(invalid).expect_err(invalid);
+            assert!(error.contains(name) && error.contains("a number of bytes"), "{error}");
+        }
+    }
 }
 
 #[test]

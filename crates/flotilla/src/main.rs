@@ -27,7 +27,8 @@ fn main() -> ExitCode {
     panics::exit_on_panic();
     #[cfg(target_feature = "crt-static")]
     static_binary::use_own_name_lookup();
-    let matches = usage::command().try_get_matches().unwrap_or_else(|error| usage::exit(&error));
+    let command_line = usage::ignore_empty_variables(usage::command());
+    let matches = command_line.try_get_matches().unwrap_or_else(|error| usage::exit(&error));
     let Flotilla { command } =
         Flotilla::from_arg_matches(&matches).unwrap_or_else(|error| usage::exit(&error));
     let error = match command.run(&matches) {

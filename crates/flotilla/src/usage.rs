@@ -8,9 +8,27 @@ use flotilla_api::secret::{self, Secret};
 use flotilla_console::output::escape_lines;
 use std::io::Write;
 
+/// An empty value of these is valid, and overrides the file of `--config`.
+const MAY_BE_EMPTY: [&str; 4] =
+    ["FLOTILLA_ZONE", "FLOTILLA_FIRST_USERS", "FLOTILLA_TOKEN", "FLOTILLA_FROM_SENTINEL_PASSWORD"];
+
 /// The command line. Its help shows the value of a variable only if that is safe.
 pub(crate) fn command() -> Command {
     hide_variables(crate::Flotilla::command())
+}
+
+/// Treats empty variables as not set: templates write them for missing values.
+pub(crate) fn ignore_empty_variables(command: Command) -> Command {
+    let ignore = |argument: Arg| {
+        let Some(name) = argument.get_env() else { return argument };
+        let is_empty = std::env::var_os(name).is_some_and(|value| value.is_empty());
+        let has_meaning = MAY_BE_EMPTY.iter().any(|other| name == *other);
+        if is_empty && !has_meaning && !argument.is_required_set() {
+            return argument.env(None);
+        }
+        argument
+    };
+    command.mut_args(ignore).mut_subcommands(ignore_empty_variables)
 }
 
 fn hide_variables(command: Command) -> Command {

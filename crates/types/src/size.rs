@@ -1,13 +1,12 @@
 //! Byte sizes in settings and output.
 
-use serde::Deserialize;
+use serde::de::{Deserialize, Deserializer, Error, Unexpected, Visitor};
 use std::fmt;
 use std::str::FromStr;
 
 /// In files and flags: `"64MiB"`, `"1.5gib"`, `"100"`, or as in Kubernetes, `"2Gi"`, `".5Gi"`,
-/// `"500M"` and `"1e9"`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Deserialize)]
-#[serde(try_from = "String")]
+/// `"500M"` and `"1e9"`. In files, a number of bytes needs no quotes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ByteSize(pub u64);
 
 const UNITS: [(&str, u64); 4] = [("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10), ("B", 1)];
@@ -61,11 +60,38 @@ fn multiply(number: &str, factor: u64) -> Option<u64> {
     value(whole)?.checked_mul(factor)?.checked_add(part as u64)
 }
 
-impl TryFrom<String> for ByteSize {
-    type Error = String;
+impl<'de> Deserialize<'de> for ByteSize {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<ByteSize, D::Error> {
+        deserializer.deserialize_any(SizeVisitor)
+    }
+}
 
-    fn try_from(text: String) -> Result<ByteSize, String> {
-        text.parse()
+struct SizeVisitor;
+
+impl Visitor<'_> for SizeVisitor {
+    type Value = ByteSize;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a number of bytes, or a size in quotes such as \"64MiB\"")
+    }
+
+    fn visit_str<E: Error>(self, text: &str) -> Result<ByteSize, E> {
+        text.parse().map_err(E::custom)
+    }
+
+    fn visit_u64<E: Error>(self, bytes: u64) -> Result<ByteSize, E> {
+        Ok(ByteSize(bytes))
+    }
+
+    fn visit_i64<E: Error>(self, bytes: i64) -> Result<ByteSize, E> {
+        let size = u64::try_from(bytes).map(ByteSize);
+        size.map_err(|_| E::invalid_value(Unexpected::Signed(bytes), &self))
+    }
+
+    /// Helm writes a large integer as `1.073741824e+09`.
+    fn visit_f64<E: Error>(self, bytes: f64) -> Result<ByteSize, E> {
+        let size = bytes.to_string().parse().map(ByteSize);
+        size.map_err(|_| E::invalid_value(Unexpected::Float(bytes), &self))
     }
 }
 

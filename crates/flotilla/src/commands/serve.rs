@@ -81,10 +81,14 @@ fn hide_argument(flag: &str, variable: &str) -> Result<(), CommandError> {
         return Ok(());
     };
     let flag = arguments.remove(place);
-    let value = match flag.to_string_lossy().split_once('=') {
+    let value: OsString = match flag.to_string_lossy().split_once('=') {
         Some((_, value)) => value.into(),
         None => arguments.remove(place),
     };
+    // An empty variable would count as not set.
+    if value.is_empty() {
+        return Ok(());
+    }
     let error = Command::new(std::env::current_exe()?)
         .arg0(&arguments[0])
         .args(&arguments[1..])

@@ -43,7 +43,8 @@ impl S3 {
     pub(crate) fn open(path: &str) -> anyhow::Result<S3> {
         let (bucket, key) = path.split_once('/').unwrap_or((path, ""));
         check_variables(|name| env::var(name).ok())?;
-        let timeout = env::var("AWS_TIMEOUT").unwrap_or(TIMEOUT.to_owned());
+        let timeout = env::var("AWS_TIMEOUT").ok().filter(|time| !time.is_empty());
+        let timeout = timeout.unwrap_or(TIMEOUT.to_owned());
         let mut builder = AmazonS3Builder::from_env()
             .with_bucket_name(bucket)
             .with_http_connector(classes::Connector)
@@ -224,7 +225,7 @@ fn check_variables(variable: impl Fn(&str) -> Option<String>) -> anyhow::Result<
         return Ok(());
     }
     // Otherwise the library uses the role of the machine.
-    if variable("AWS_PROFILE").is_some() {
+    if variable("AWS_PROFILE").is_some_and(|profile| !profile.is_empty()) {
         bail!("AWS_PROFILE is not supported: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY");
     }
     if variable("AWS_EC2_METADATA_DISABLED").is_some_and(|text| text.eq_ignore_ascii_case("true")) {
@@ -293,6 +294,11 @@ mod tests {
                 check_variables(|asked| (asked == name).then(|| value.to_owned())).unwrap_err();
             assert!(error.to_string().contains(expected), "{error}");
         }
+    }
+
+    #[test]
+    fn empty_profile_counts_as_not_set() {
+        assert!(check_variables(|name| (name == "AWS_PROFILE").then(String::new)).is_ok());
     }
 
     #[test]
