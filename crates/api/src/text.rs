@@ -127,6 +127,8 @@ pub enum BinaryFormat {
     Parquet,
     Sqlite,
     RedisDump,
+    /// In RESP, as in an append-only file.
+    RedisCommands,
     EtcdSnapshot,
 }
 
@@ -155,9 +157,11 @@ impl BinaryFormat {
             _ if (has(0, b"REDIS00") || has(0, b"VALKEY")) && has(9, b"\xfa") => {
                 BinaryFormat::RedisDump
             }
-            // An append-only file, or the list of such files.
+            // Before Redis 3.2, the first database follows the version directly.
+            _ if has(0, b"REDIS000") && has(9, b"\xfe") => BinaryFormat::RedisDump,
+            // The list of the append-only files.
             _ if has(0, b"file appendonly.aof") => BinaryFormat::RedisDump,
-            _ if has(0, b"*2\r\n$6\r\nSELECT\r\n") => BinaryFormat::RedisDump,
+            _ if starts_with_resp(start) => BinaryFormat::RedisCommands,
             _ if has(16, b"\xed\xda\x0c\xed") => BinaryFormat::EtcdSnapshot,
             _ => return None,
         })
@@ -179,9 +183,23 @@ impl BinaryFormat {
             BinaryFormat::RedisDump => {
                 "start Redis or Valkey on it, then run `flotilla import --from redis://HOST`"
             }
+            BinaryFormat::RedisCommands => {
+                "send them to a node with `redis-cli -h HOST -p PORT --pipe < FILE`"
+            }
             BinaryFormat::EtcdSnapshot => "export the keys with `etcdctl get --prefix '' -w json`",
         }
     }
+}
+
+/// Such as `*3\r\n$3\r\n`. In an append-only file, a line with the time may precede it.
+fn starts_with_resp(start: &[u8]) -> bool {
+    fn after_line<'a>(bytes: &'a [u8], marker: &[u8]) -> Option<&'a [u8]> {
+        let rest = bytes.strip_prefix(marker)?;
+        let digits = rest.iter().take_while(|byte| byte.is_ascii_digit()).count();
+        rest[digits..].strip_prefix(b"\r\n")
+    }
+    let command = after_line(start, b"#TS:").unwrap_or(start);
+    after_line(command, b"*").and_then(|rest| after_line(rest, b"$")).is_some()
 }
 
 impl fmt::Display for BinaryFormat {
@@ -199,6 +217,7 @@ impl fmt::Display for BinaryFormat {
             BinaryFormat::Parquet => "a Parquet file",
             BinaryFormat::Sqlite => "an SQLite database",
             BinaryFormat::RedisDump => "a Redis dump",
+            BinaryFormat::RedisCommands => "a file of Redis commands",
             BinaryFormat::EtcdSnapshot => "an etcd snapshot",
         })
     }
@@ -235,7 +254,7 @@ mod tests {
             (b"PK\x03\x04", "it is a ZIP archive"),
             (b"REDIS0011\xfa", "it is a Redis dump, not text: start Redis or Valkey on it"),
             (b"VALKEY080\xfa", "it is a Redis dump"),
-            (b"*2\r\n$6\r\nSELECT\r\n$1\r\n0\r\n", "it is a Redis dump"),
+            (b"*2\r\n$6\r\nSELECT\r\n$1\r\n0\r\n", "it is a file of Redis commands"),
         ] {
             let error = decode(bytes).expect_err("not text").to_string();
             assert!(error.starts_with(expected), "{error}");

@@ -8,7 +8,12 @@ use flotilla_api::text::{self, BYTE_ORDER_MARK};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::ParsedCertificate;
+use std::fs::File;
+use std::io::Read;
 use std::path::Path;
+
+/// Far above the bundle of all public authorities.
+const FILE_BYTES_MAX: u64 = 16 << 20;
 
 /// Reads the file that `flag` names.
 ///
@@ -16,13 +21,20 @@ use std::path::Path;
 /// If it cannot be read, or `path` is a secret instead of a path.
 #[expect(clippy::disallowed_methods, reason = "the user names this file")]
 pub fn read(flag: &str, path: &Path) -> Result<Vec<u8>, String> {
-    std::fs::read(path).map_err(|error| match secret::find(&path.to_string_lossy()) {
+    let mut bytes = Vec::new();
+    let read =
+        File::open(path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
+    read.map_err(|error| match secret::find(&path.to_string_lossy()) {
         Some(Secret::Pem) => {
             format!("{flag} needs the path of a file, not the key or certificate itself")
         }
         Some(Secret::Token) => format!("{flag} needs the path of a file, not a token"),
         _ => error.to_string(),
-    })
+    })?;
+    if bytes.len() as u64 > FILE_BYTES_MAX {
+        return Err("it is larger than 16 MiB: check the path".to_owned());
+    }
+    Ok(bytes)
 }
 
 /// All certificates of a file, at least one.

@@ -2,11 +2,9 @@
 
 use crate::{ConfigError, Settings, in_range, invalid, memory};
 use flotilla_node::memory::{BUDGET_BYTES_MIN, MemoryBudget};
-use flotilla_types::{ByteSize, VALUE_BYTES_DEFAULT_MAX};
+use flotilla_types::{ByteSize, VALUE_BYTES_CEILING, VALUE_BYTES_DEFAULT_MAX};
 
 const MIB: u64 = 1 << 20;
-/// The log and the connections between nodes support values up to this size.
-const VALUE_BYTES_CEILING: u64 = 64 << 20;
 /// Some segments.
 const LOG_BYTES_MIN: u64 = 256 << 20;
 const SCRUB_BYTES_CEILING: u64 = 1 << 40;
@@ -55,7 +53,7 @@ fn check_sizes(settings: &Settings, value_bytes_max: ByteSize) -> Result<(), Con
     let history_bytes_min = value_bytes_max.0.saturating_mul(2).max(MIB);
     let sizes = [
         ("--memory-bytes", settings.memory_bytes, BUDGET_BYTES_MIN as u64..=u64::MAX),
-        ("--value-bytes-max", settings.value_bytes_max, 1..=VALUE_BYTES_CEILING),
+        ("--value-bytes-max", settings.value_bytes_max, 1..=VALUE_BYTES_CEILING as u64),
         ("--request-bytes-max", settings.request_bytes_max, MIB..=u64::MAX),
         ("--unapplied-bytes-max", settings.unapplied_bytes_max, MIB..=u64::MAX),
         ("--log-bytes-max", settings.log_bytes_max, LOG_BYTES_MIN..=u64::MAX),

@@ -58,3 +58,11 @@ fn is_rounded(text: &str) -> bool {
     exponent.parse::<u8>().is_ok_and(|exponent| exponent >= ROUNDED_EXPONENT_MIN)
         && mantissa.replace(',', ".").parse::<f64>().is_ok()
 }
+
+/// Whether the point in a number such as `12.345` may separate thousands.
+pub(super) fn may_be_grouped(number: &str) -> bool {
+    number
+        .trim_start_matches('-')
+        .split_once('.')
+        .is_some_and(|(whole, fraction)| whole != "0" && whole.len() <= 3 && fraction.len() == 3)
+}

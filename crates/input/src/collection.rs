@@ -25,8 +25,10 @@ pub(super) struct CollectionFields<'a> {
 pub(super) struct PartOrder(Option<Record>);
 
 pub(super) fn parse_db(json: &str) -> anyhow::Result<Space> {
-    parse_database(json)
-        .map_err(|error| anyhow!("invalid `db`: {error}; to leave it out, use --ignore-field db"))
+    // pandas writes `3.0` if the column has gaps.
+    let number = json.trim_matches('"');
+    parse_database(number.strip_suffix(".0").unwrap_or(number))
+        .map_err(|error| anyhow!("invalid `db`: {error}; give these keys another database"))
 }
 
 impl<'a> CollectionFields<'a> {

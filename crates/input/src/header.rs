@@ -5,7 +5,9 @@
 //! the key is enough.
 
 use crate::document::{DOCUMENTS_ADVICE, find_name};
+use crate::lifetime::LifetimeField;
 use crate::options::Spaces;
+use crate::property::Property;
 use crate::record::{Field, excerpt};
 use crate::rows::{Cell, Syntax};
 use crate::text::Text;
@@ -34,6 +36,22 @@ pub(super) struct Column {
     pub(super) name: String,
     /// `None` if the name is unknown. In a table of documents, only the key has a field.
     pub(super) field: Option<Field>,
+    /// For an unknown name such as `ttl`.
+    pub(super) lifetime: Option<LifetimeField>,
+    /// For a column that describes the key, but is not read.
+    pub(super) left_out: Option<Property>,
+}
+
+impl Column {
+    fn new(name: String, options: &InputOptions) -> Column {
+        let field = Field::named(&name, options);
+        let (lifetime, left_out) = match (field, LifetimeField::named(&name)) {
+            (None, Some(lifetime)) => (Some(lifetime), None),
+            (None | Some(Field::Ignored), _) => (None, Property::named(&name)),
+            (Some(_), _) => (None, None),
+        };
+        Column { name, field, lifetime, left_out }
+    }
 }
 
 impl Header {
@@ -93,13 +111,13 @@ impl Header {
         options: &InputOptions,
     ) -> Option<Header> {
         if options.documents {
-            let mut columns = Vec::from_iter(names.map(|name| Column { name, field: None }));
+            let column = |name| Column { name, field: None, lifetime: None, left_out: None };
+            let mut columns = Vec::from_iter(names.map(column));
             let key = find_name(columns.iter().map(|column| &*column.name), options.key_name())?;
             columns[key].field = Some(Field::Key);
             return Some(Header { syntax, line: 1, width: columns.len(), columns });
         }
-        let column = |name: String| Column { field: Field::named(&name, options), name };
-        let columns: Vec<Column> = names.map(column).collect();
+        let columns: Vec<Column> = names.map(|name| Column::new(name, options)).collect();
         let header = Header { syntax, line: 1, width: columns.len(), columns };
         header.position(Field::is_key)?;
         header.position(Field::is_value)?;
@@ -177,11 +195,15 @@ impl Header {
 
     fn check_columns(&self, warnings: &mut Warnings) -> anyhow::Result<()> {
         let line = self.line;
-        for (index, Column { name, field }) in self.columns.iter().enumerate() {
+        for (index, Column { name, field, lifetime, left_out }) in self.columns.iter().enumerate() {
             let lowercase = name.to_lowercase();
             let is_significant = SIGNIFICANT_WORDS.iter().any(|word| lowercase.contains(word));
             let name = excerpt(name);
             match field {
+                None if lifetime.is_some() => {}
+                None if is_significant && let Some(property) = left_out => {
+                    bail!("line {line}: unknown column `{name}`: {}", property.advice(&name))
+                }
                 None if is_significant => bail!(
                     "line {line}: unknown column `{name}`: an expiry belongs in expires_at_ms, \
                      and base64 in key_b64 or value_b64; to leave it out, use --ignore-field \

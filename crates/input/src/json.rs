@@ -13,10 +13,15 @@ use crate::{InputOptions, Warnings};
 use anyhow::{Context, anyhow, bail};
 use flotilla_api::text::BYTE_ORDER_MARK;
 use serde::Deserialize;
+use serde::de::IgnoredAny;
 use serde_json::value::RawValue;
 
 /// The fields of the output of `etcdctl get -w json`.
 const ETCD_FIELDS: [&str; 4] = ["header", "kvs", "more", "count"];
+
+const RDBTOOLS_ADVICE: &str = "the object has no key: name its fields with --key-field and \
+    --value-field; if it is from rdbtools, whose JSON has no types or TTLs, use `rdb -c protocol \
+    dump.rdb | redis-cli -h HOST -p PORT --pipe`";
 
 pub(super) struct JsonReader {
     container: Container,
@@ -26,6 +31,12 @@ pub(super) struct JsonReader {
     is_nested: bool,
     /// That of `--format`, or of the first record.
     dialect: Option<Dialect>,
+    /// False after the first object that is a record itself.
+    may_be_dump: bool,
+    /// The remaining parts of a large collection.
+    later_parts: std::vec::IntoIter<Record>,
+    /// The objects and the entries of maps so far.
+    count: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -46,7 +57,19 @@ impl JsonReader {
         });
         // A document may have any fields, also those that identify another store.
         let dialect = if options.documents { Some(Dialect::Plain) } else { dialect };
-        JsonReader { container: Container::Top, needs_comma: false, is_nested: false, dialect }
+        JsonReader {
+            container: Container::Top,
+            needs_comma: false,
+            is_nested: false,
+            dialect,
+            may_be_dump: options.format.is_none() && !options.documents,
+            later_parts: Vec::new().into_iter(),
+            count: 0,
+        }
+    }
+
+    pub(super) fn count(&self) -> u64 {
+        self.count
     }
 
     pub(super) fn is_nested(&self) -> bool {
@@ -59,6 +82,21 @@ impl JsonReader {
         options: &InputOptions,
         warnings: &mut Warnings,
     ) -> anyhow::Result<Option<Record>> {
+        if self.later_parts.as_slice().is_empty()
+            && let Some(parts) = self.read_parts(text, options, warnings)?
+        {
+            self.later_parts = parts.into_iter();
+            self.count += 1;
+        }
+        Ok(self.later_parts.next())
+    }
+
+    fn read_parts(
+        &mut self,
+        text: &mut Text,
+        options: &InputOptions,
+        warnings: &mut Warnings,
+    ) -> anyhow::Result<Option<Vec<Record>>> {
         use Container::{Array, EtcdArray, EtcdResponse, Map, Top};
         while let Some(next) = text.skip_while(is_space)? {
             let line = text.line();
@@ -73,6 +111,9 @@ impl JsonReader {
                     bail!("line {line}: invalid JSON: expected a comma or a closing bracket")
                 }
                 (Top, '{') if options.format == Some(Format::Map) => self.enter(Map, text),
+                (Top, '{') if self.may_be_dump && starts_dump(text.preview()?, options) => {
+                    self.enter(Map, text);
+                }
                 (Top, '{') if self.starts_etcd_response(text)? => self.enter(EtcdResponse, text),
                 (Top, '[') => self.enter(Array, text),
                 (Top | Array | EtcdArray, '{') => {
@@ -126,14 +167,22 @@ impl JsonReader {
         text: &mut Text,
         options: &InputOptions,
         warnings: &mut Warnings,
-    ) -> anyhow::Result<Record> {
+    ) -> anyhow::Result<Vec<Record>> {
         let line = text.line();
         self.needs_comma = true;
-        let record = parse(text, |json| {
+        self.may_be_dump = false;
+        let may_be_rdbtools = self.container == Container::Array
+            && !options.documents
+            && text.rest().starts_with("{\r\n\"");
+        let records = parse(text, |json| {
             let (object, length) = first_value::<Object<'_>>(json)?;
-            Ok((self.convert(&object, line, options, warnings), length))
+            let records = self.convert(&object, line, options, warnings).map_err(|error| {
+                let is_rdbtools = may_be_rdbtools && !object.has(Field::is_key, options);
+                if is_rdbtools { anyhow!(RDBTOOLS_ADVICE) } else { error }
+            });
+            Ok((records, length))
         })?;
-        record.with_context(|| format!("line {line}"))
+        records.with_context(|| format!("line {line}"))
     }
 
     fn convert(
@@ -142,9 +191,9 @@ impl JsonReader {
         line: u64,
         options: &InputOptions,
         warnings: &mut Warnings,
-    ) -> anyhow::Result<Record> {
+    ) -> anyhow::Result<Vec<Record>> {
         if options.documents {
-            return document::from_object(object, line, options, warnings);
+            return Ok(vec![document::from_object(object, line, options, warnings)?]);
         }
         let dialect = match self.dialect {
             _ if self.container == Container::EtcdArray => Dialect::Etcd,
@@ -153,7 +202,7 @@ impl JsonReader {
         };
         let is_declared = self.container == Container::EtcdArray || options.format.is_some();
         if is_declared || dialect == Dialect::Plain {
-            return object.to_record(line, dialect, options, warnings);
+            return object.to_records(Draft::default(), line, dialect, options, warnings);
         }
         if object.dialect(options)? != dialect {
             bail!(
@@ -161,19 +210,20 @@ impl JsonReader {
                  fields: import them separately, or choose with --format"
             );
         }
-        let record = object.to_record(line, dialect, options, warnings)?;
+        let records = object.to_records(Draft::default(), line, dialect, options, warnings)?;
+        let record = &records[0];
         // Words such as `true` are valid base64 too, but rarely that of a text.
         let is_text = str::from_utf8(&record.key).is_ok() && str::from_utf8(&record.value).is_ok();
         let is_export = self.container == Container::Array && object.has_order_of_export();
         if is_export && is_text {
-            return Ok(record);
+            return Ok(records);
         }
         if !is_export && !is_text {
             return Err(dialect.ambiguity());
         }
         let warning = format!("decoding base64 as from {dialect}: --format json turns that off");
         warnings.add(line, &warning);
-        Ok(record)
+        Ok(records)
     }
 
     fn read_map_entry(
@@ -181,22 +231,17 @@ impl JsonReader {
         text: &mut Text,
         options: &InputOptions,
         warnings: &mut Warnings,
-    ) -> anyhow::Result<Record> {
+    ) -> anyhow::Result<Vec<Record>> {
         let line = text.line();
         let key = read_name(text)?;
         let value = parse(text, |json| first_value::<Box<RawValue>>(json))?;
         self.needs_comma = true;
         if options.documents {
             let record = document::from_map_entry(&key, &value, line, options, warnings);
-            return record.with_context(|| format!("line {line}"));
+            return Ok(vec![record.with_context(|| format!("line {line}"))?]);
         }
-        let to_record = || {
-            let mut draft = Draft::default();
-            draft.set(Field::Value, "value", value_text(&key, &value, options)?)?;
-            draft.set(Field::Key, "key", key)?;
-            draft.finish(line)
-        };
-        to_record().with_context(|| format!("line {line}"))
+        convert_map_entry(key, &value, line, options, warnings)
+            .with_context(|| format!("line {line}"))
     }
 
     fn read_etcd_field(&mut self, text: &mut Text, warnings: &mut Warnings) -> anyhow::Result<()> {
@@ -224,6 +269,48 @@ impl JsonReader {
         }
         Ok(())
     }
+}
+
+/// Whether it starts like `{"user:1":{"type":`. The first entry may be longer than the preview.
+fn starts_dump(json: &str, options: &InputOptions) -> bool {
+    let names = || {
+        let (key, length) = first_value::<String>(&json[1..]).ok()?;
+        let entry = json[1 + length..].trim_start().strip_prefix(':')?;
+        let (name, _) = first_value::<&str>(entry.trim_start().strip_prefix('{')?).ok()?;
+        Some((key, name))
+    };
+    names().is_some_and(|(key, name)| {
+        let is_field = Field::named(&key, options).is_some() || key == "error";
+        !is_field && matches!(name, "type" | "ttl" | "expireat")
+    })
+}
+
+fn convert_map_entry(
+    key: String,
+    json: &RawValue,
+    line: u64,
+    options: &InputOptions,
+    warnings: &mut Warnings,
+) -> anyhow::Result<Vec<Record>> {
+    let mut draft = Draft::default();
+    draft.set(Field::Key, "key", key.clone())?;
+    let is_object = json.get().starts_with('{');
+    let object = is_object.then(|| serde_json::from_str::<Object<'_>>(json.get()).ok()).flatten();
+    if let Some(object) = object.filter(Object::describes_key) {
+        if options.format.is_none() || !options.json_values {
+            // A dump may be a single line.
+            return object
+                .to_records(draft, line, Dialect::Plain, options, warnings)
+                .with_context(|| format!("the key `{}`", excerpt(&key)));
+        }
+        warnings.add(
+            line,
+            "the entry looks like a key of a dump, but becomes a string without its type and TTL: \
+             remove --json-values to keep them",
+        );
+    }
+    draft.set(Field::Value, "value", value_text(&key, json, options)?)?;
+    Ok(vec![draft.finish(line)?])
 }
 
 /// Concatenated files have byte order marks in the middle.
@@ -262,12 +349,18 @@ fn parse<T>(
             Err(error) => error_offset(text.rest(), error),
         };
         if length == text.rest().len() && text.extend()? {
+            // `parser` may take many times the memory of the text, so it waits for the end.
+            while is_cut(text.rest()) && text.extend()? {}
             continue;
         }
         let (value, _) = result.map_err(|error| describe(&error, text))?;
         text.consume(length);
         return Ok(value);
     }
+}
+
+fn is_cut(json: &str) -> bool {
+    first_value::<IgnoredAny>(json).is_err_and(|error| error_offset(json, &error) == json.len())
 }
 
 /// Replaces the position in the window with the line of the input.

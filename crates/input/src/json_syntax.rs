@@ -19,6 +19,12 @@ const UNQUOTED_NAME: &str = "{a:1}";
 /// The cause of an error in `json`, without its position. It quotes nothing of the input.
 pub fn advice(json: &str, error: &serde_json::Error) -> String {
     let last_seen = json.get(error_offset(json, error).saturating_sub(1)..).unwrap_or_default();
+    if last_seen.starts_with("Infinity") {
+        return "JSON has no Infinity: write \"inf\" or \"-inf\", with the quotes".to_owned();
+    }
+    if last_seen.starts_with("NaN") {
+        return "JSON has no NaN: write null, or leave the field out".to_owned();
+    }
     let stray = last_seen.chars().next().and_then(stray_character_advice);
     let reason = reason_of(error);
     let is_like = |example: &str| {

@@ -3,23 +3,29 @@
 //!
 //! A [`Source`] gives bytes, `decompress` unpacks them, `text` converts them to UTF-8, and `json`
 //! or `table` finds the records. Each step recognizes its input by the content, and streams it.
-//! With `--documents`, `document` converts each whole record to a JSON document.
+//! With `--documents`, `document` converts each whole record to a JSON document. `dump` and
+//! `lifetime` read the types and TTLs of other tools.
 //!
-//! No step guesses. If an input has two meanings, the error names the flag that chooses one. If a
-//! part of it is left out, there is a warning.
+//! No step guesses silently. If an input has two meanings, the message names the flag that chooses
+//! one. If a part of it is left out, there is a warning.
 #![allow(clippy::disallowed_methods, reason = "this crate uses clocks, files and processes")]
 
 mod cell_warnings;
 mod collection;
+mod content;
 mod decompress;
 mod document;
+mod dump;
 mod header;
 mod json;
 pub mod json_syntax;
+mod lifetime;
 mod object;
 mod options;
 pub mod part;
+mod property;
 mod record;
+mod redis_commands;
 mod rows;
 mod source;
 mod table;
@@ -31,9 +37,9 @@ mod tests;
 pub use decompress::decompress;
 pub use options::InputOptions;
 pub use record::Record;
-pub use source::{Source, refuse_redis_directory};
+pub use source::{Source, read_at_most, refuse_redis_directory};
 
-use anyhow::bail;
+use anyhow::{anyhow, bail};
 use collection::PartOrder;
 use document::SeenKeys;
 use flotilla_types::Space;
@@ -83,6 +89,8 @@ impl Records {
             bail!("it starts with a Markdown code fence: delete the lines with ```");
         }
         let is_empty = start.is_empty();
+        let may_be_commands =
+            options.format.is_none() && redis_commands::starts_with_command(start);
         let is_table = match options.format {
             Some(format) => format == Format::Csv,
             None => options.describe_table() || !start.starts_with(['{', '[']),
@@ -99,7 +107,16 @@ impl Records {
             text.consume(text.rest().len());
             Reader::Empty
         } else if is_table {
-            Reader::Table(Box::new(TableReader::open(&mut text, options, &mut warnings)?))
+            let table = TableReader::open(&mut text, options, &mut warnings).map_err(|error| {
+                if !may_be_commands {
+                    return error;
+                }
+                anyhow!("{}; if it is a table, use --format csv", redis_commands::advice())
+            })?;
+            if may_be_commands && options.no_header {
+                warnings.add(options.skip_lines + 1, &redis_commands::advice());
+            }
+            Reader::Table(Box::new(table))
         } else {
             Reader::Json(JsonReader::new(options))
         };
@@ -170,7 +187,7 @@ impl Records {
     pub fn lines(&self) -> u64 {
         match &self.reader {
             Reader::Table(_) => self.count,
-            Reader::Json(reader) if reader.is_nested() => self.count,
+            Reader::Json(reader) if reader.is_nested() => reader.count(),
             Reader::Json(_) | Reader::Empty => self.text.lines_reached(),
         }
     }

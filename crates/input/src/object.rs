@@ -1,12 +1,16 @@
-//! Converts one JSON object to a record, as Flotilla, Consul or etcd means it.
+//! Converts one JSON object to a record, as Flotilla, Consul, etcd or a dump tool means it.
 
-use crate::collection::{CollectionFields, parse_db};
+use crate::collection::parse_db;
+use crate::content::{Content, NO_TYPE};
 use crate::document::DOCUMENTS_ADVICE;
+use crate::lifetime::LifetimeField;
+use crate::property::Property;
 use crate::record::{Draft, Field, Record, excerpt, is_same_name};
-use crate::{InputOptions, Warnings};
+use crate::{InputOptions, Warnings, dump};
 use anyhow::{anyhow, bail, ensure};
-use flotilla_api::http::{Text, parse_document};
+use flotilla_api::http::Text;
 use flotilla_commands::functions::library_name;
+use flotilla_types::ValueType;
 use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;
 use std::fmt;
@@ -40,7 +44,7 @@ const FOREIGN_FIELDS: [(Dialect, &str, Option<&str>); 10] = [
 /// All fields in their order, also repeated ones.
 pub(super) struct Object<'a>(Vec<(Text<'a>, &'a RawValue)>);
 
-impl Object<'_> {
+impl<'a> Object<'a> {
     /// Recognizes a store by a field that it writes into every record.
     pub(super) fn dialect(&self, options: &InputOptions) -> anyhow::Result<Dialect> {
         for (marker, dialect) in MARKERS {
@@ -69,62 +73,93 @@ impl Object<'_> {
         self.fields().position(|(name, _)| is_same_name(name, wanted))
     }
 
-    pub(super) fn to_record(
+    /// The field with this name, in any spelling.
+    pub(super) fn get(&self, name: &str) -> Option<&'a RawValue> {
+        self.position(name).map(|position| self.0[position].1)
+    }
+
+    /// As in the dumps of Redis.
+    pub(super) fn has_type_and_value(&self) -> bool {
+        let exact = |wanted| self.fields().find(|(name, _)| name.eq_ignore_ascii_case(wanted));
+        let value_type = exact("type").map(|(_, json)| unquoted(json));
+        exact("value").is_some() && value_type.and_then(dump::value_type_named).is_some()
+    }
+
+    /// Whether an entry of a map is a record, and not a value that happens to be an object.
+    pub(super) fn describes_key(&self) -> bool {
+        let has_lifetime = self.fields().any(|(name, _)| {
+            LifetimeField::named(name).is_some() || is_same_name(name, "expires_at_ms")
+        });
+        let has_vanished = self.get("type").is_some_and(|json| unquoted(json) == NO_TYPE);
+        self.has_type_and_value() || (self.get("value").is_some() && (has_lifetime || has_vanished))
+    }
+
+    pub(super) fn has(&self, is_wanted: fn(Field) -> bool, options: &InputOptions) -> bool {
+        self.fields().any(|(name, _)| Field::named(name, options).is_some_and(is_wanted))
+    }
+
+    /// One record, or the parts of a large collection. In a map, `draft` already has the key.
+    pub(super) fn to_records(
         &self,
+        draft: Draft,
         line: u64,
         dialect: Dialect,
         options: &InputOptions,
         warnings: &mut Warnings,
-    ) -> anyhow::Result<Record> {
+    ) -> anyhow::Result<Vec<Record>> {
         if self.is_library(options) {
-            return self.to_library(line, options);
+            return Ok(vec![self.to_library(line, options)?]);
         }
-        let mut draft = Draft::default();
-        let mut has_null_value = false;
-        let mut is_document = false;
-        let mut collection = CollectionFields::default();
+        let is_in_map = draft.key.is_some();
+        let has_key = || is_in_map || self.has(Field::is_key, options);
+        let has_content = || self.has(Field::is_value, options) || self.is_collection(options);
+        let unknown = |name, json| self.unknown_field(name, json, has_key(), options);
+        let mut content = Content { draft, ..Content::default() };
+        let mut statistic = None;
         for (name, json) in self.fields() {
             let is_null = json.get() == "null";
             match Field::named(name, options) {
-                Some(Field::Value) if is_null => has_null_value = true,
+                Some(Field::Ignored) if options.ignore_field.is_empty() => {}
+                Some(Field::Ignored) => {
+                    if let Some(property) = Property::named(name) {
+                        let lifetime = &mut content.lifetime;
+                        property.leave_out(name, unquoted(json), line, lifetime, warnings);
+                    }
+                }
+                Some(Field::Value) if is_null => content.has_null_value = true,
                 Some(_) if is_null => {}
+                Some(Field::Value) if content.value.is_none() => content.value = Some((name, json)),
                 Some(field) => dialect
-                    .set(&mut draft, field, name, json, options)
+                    .set(&mut content.draft, field, name, json, options)
                     .map_err(|error| self.recommend_documents(error, options))?,
-                None if name == "db" => draft.space = parse_db(json.get())?,
-                None if name == "type" && json.get() == "\"json\"" => is_document = true,
-                None if self.is_collection(options) && collection.set(name, json.get()) => {}
+                None if name == "db" && !is_null => content.draft.space = parse_db(json.get())?,
+                None if name == "type" && json.get() == "\"json\"" => {
+                    content.value_type = Some(ValueType::Json);
+                }
+                None if self.is_collection(options) && content.collection.set(name, json.get()) => {
+                }
                 None if name == "error" && is_null => {}
+                None if dialect.accepts(name, json, line, warnings) => {}
+                None if !has_key() || !has_content() => return Err(unknown(name, json)),
+                None if dump::is_statistic(name) => statistic = Some((name, json)),
                 None => {
-                    let is_this = |(store, known, _): &&(Dialect, &str, _)| {
-                        *store == dialect && is_same_name(name, known)
-                    };
-                    let Some((.., warning)) = FOREIGN_FIELDS.iter().find(is_this) else {
-                        return Err(self.unknown_field(name, json, options));
-                    };
-                    let is_in_use =
-                        !matches!(json.get().trim_matches('"'), "0" | "null" | "" | "default");
-                    if is_in_use && let Some(warning) = warning {
-                        warnings.add(line, warning);
+                    if !content.set_property(name, json, options)? {
+                        return Err(unknown(name, json));
                     }
                 }
             }
         }
-        if let Some((part, items)) = collection.finish()? {
-            draft.part = Some(part);
-            draft.value = Some(items);
-        } else if draft.value.is_none() && dialect != Dialect::Plain {
-            // Both stores omit an empty value.
-            draft.value = Some(Vec::new());
-        } else if draft.value.is_none() && has_null_value {
-            draft.value = Some(value_text("value", RawValue::NULL, options)?.into_bytes());
+        if let (Some((name, json)), None) = (statistic, content.value_type) {
+            return Err(unknown(name, json));
         }
-        let record = draft.finish(line)?;
-        if is_document {
-            parse_document(&record.value, usize::MAX)
-                .map_err(|problem| anyhow!("`value` is not a document: {}", problem.detail))?;
+        let records = content.finish(line, dialect, options, warnings)?;
+        if let Some(("size", size)) = statistic
+            && dump::may_be_base64(&records[0].value, size)
+        {
+            let warning = "a value looks like base64, but is not decoded: dump without --base64";
+            warnings.add(line, warning);
         }
-        Ok(Record { is_document, ..record })
+        Ok(records)
     }
 
     /// A user's records may have the same fields, but then the options name them.
@@ -159,10 +194,7 @@ impl Object<'_> {
 
     fn is_collection(&self, options: &InputOptions) -> bool {
         let has = |wanted| self.fields().any(|(name, _)| name == wanted);
-        let is_value = |name| Field::named(name, options).is_some_and(Field::is_value);
-        has("type")
-            && (has("items") || has("length"))
-            && !self.fields().any(|(name, _)| is_value(name))
+        has("type") && (has("items") || has("length")) && !self.has(Field::is_value, options)
     }
 
     pub(super) fn fields(&self) -> impl Iterator<Item = (&str, &RawValue)> {
@@ -171,31 +203,36 @@ impl Object<'_> {
 
     /// A record without a value is probably meant as a document.
     fn recommend_documents(&self, error: anyhow::Error, options: &InputOptions) -> anyhow::Error {
-        let is_value = |(name, _)| Field::named(name, options).is_some_and(Field::is_value);
-        if self.fields().any(is_value) || self.is_collection(options) {
+        if self.has(Field::is_value, options) || self.is_collection(options) {
             return error;
         }
         anyhow!("{error:#}; {DOCUMENTS_ADVICE}")
     }
 
-    /// Ignoring a field, such as `ttl`, could change the data.
-    fn unknown_field(&self, name: &str, json: &RawValue, options: &InputOptions) -> anyhow::Error {
-        let has = |is_wanted: fn(Field) -> bool| {
-            self.fields().any(|(name, _)| Field::named(name, options).is_some_and(is_wanted))
-        };
-        if name == "error" && !has(Field::is_key) {
+    /// Ignoring a field could change the data.
+    fn unknown_field(
+        &self,
+        name: &str,
+        json: &RawValue,
+        has_key: bool,
+        options: &InputOptions,
+    ) -> anyhow::Error {
+        if name == "error" && !has_key {
             let problem: serde_json::Value = serde_json::from_str(json.get()).unwrap_or_default();
             let detail = problem["detail"].as_str().unwrap_or("the server gave no reason");
             return anyhow!("{detail}: the export failed here, so export again");
         }
         let name = excerpt(name);
         let list = self.fields().find(|(_, json)| json.get().starts_with('['));
-        let next_step = if has(Field::is_key) && has(Field::is_value) {
+        let is_record = has_key && self.has(Field::is_value, options);
+        let next_step = if is_record && let Some(property) = Property::named(&name) {
+            property.advice(&name)
+        } else if is_record {
             format!(
                 "expected key, value, key_b64, value_b64 or expires_at_ms; to leave it out, use \
                  --ignore-field '{name}'"
             )
-        } else if has(Field::is_key) {
+        } else if has_key {
             format!("name the field that has the value with --value-field; {DOCUMENTS_ADVICE}")
         } else if let Some((list, _)) = list {
             format!(
@@ -222,7 +259,19 @@ impl Dialect {
         )
     }
 
-    fn set(
+    /// Whether it is a field of this store. Warns if the import loses its meaning.
+    fn accepts(self, name: &str, json: &RawValue, line: u64, warnings: &mut Warnings) -> bool {
+        let is_this =
+            |(store, known, _): &&(Dialect, &str, _)| *store == self && is_same_name(name, known);
+        let Some((.., warning)) = FOREIGN_FIELDS.iter().find(is_this) else { return false };
+        let is_in_use = !matches!(unquoted(json), "0" | "null" | "" | "default");
+        if is_in_use && let Some(warning) = warning {
+            warnings.add(line, warning);
+        }
+        true
+    }
+
+    pub(super) fn set(
         self,
         draft: &mut Draft,
         field: Field,
@@ -272,7 +321,12 @@ pub(super) fn value_text(
     Ok(json.get().to_owned())
 }
 
-fn is_string(json: &RawValue) -> bool {
+/// For names and numbers, which have no escapes.
+pub(super) fn unquoted(json: &RawValue) -> &str {
+    json.get().trim_matches('"')
+}
+
+pub(super) fn is_string(json: &RawValue) -> bool {
     json.get().starts_with('"')
 }
 
@@ -284,6 +338,7 @@ pub(super) fn string(name: &str, json: &RawValue) -> anyhow::Result<String> {
 
 pub(super) fn kind(json: &RawValue) -> &'static str {
     match json.get().bytes().next() {
+        Some(b'"') => "a string",
         Some(b'{') => "an object",
         Some(b'[') => "an array",
         Some(b't' | b'f') => "a boolean",

@@ -27,6 +27,9 @@ pub struct InputOptions {
     /// JSON: store a value that is not a string, such as 42 or {"a":1}, as its JSON text.
     #[arg(long)]
     pub(super) json_values: bool,
+    /// The unit of a field such as `ttl`: a duration from now, or a time since 1970.
+    #[arg(long, value_name = "UNIT", conflicts_with = "documents")]
+    pub(super) ttl_unit: Option<TtlUnit>,
     /// Store each whole record as a JSON document, under the key in --key-field.
     #[arg(long, conflicts_with_all = ["value_field", "json_values"], help_heading = "Documents")]
     pub(super) documents: bool,
@@ -66,6 +69,14 @@ pub(super) enum Format {
     Csv,
     Consul,
     Etcd,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(super) enum TtlUnit {
+    S,
+    Ms,
+    UnixS,
+    UnixMs,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

@@ -27,6 +27,8 @@ pub struct Record {
     pub value: Vec<u8>,
     /// In milliseconds since 1970.
     pub expires_at_ms: Option<u64>,
+    /// In place of `expires_at_ms`. It counts from the start of the import, so 0 skips the key.
+    pub ttl_ms: Option<u64>,
 }
 
 /// The meaning of a field or a column.
@@ -84,11 +86,13 @@ impl Field {
 
 /// `Expires At (ms)` and `expiresAtMs` are the same name as `expires_at_ms`.
 pub(super) fn is_same_name(one: &str, other: &str) -> bool {
-    fn letters(name: &str) -> impl Iterator<Item = char> {
-        let is_filler = |c: char| c.is_whitespace() || "_-()\u{feff}".contains(c);
-        name.chars().filter(move |c| !is_filler(*c)).flat_map(char::to_lowercase)
-    }
     letters(one).eq(letters(other))
+}
+
+/// The characters that distinguish a name, in lowercase.
+pub(super) fn letters(name: &str) -> impl Iterator<Item = char> {
+    let is_filler = |c: char| c.is_whitespace() || "_-()\u{feff}".contains(c);
+    name.chars().filter(move |c| !is_filler(*c)).flat_map(char::to_lowercase)
 }
 
 /// The start of a text from the input, for a message.
@@ -147,6 +151,7 @@ impl Draft {
             is_document: false,
             value,
             expires_at_ms: self.expires_at_ms,
+            ttl_ms: None,
         })
     }
 }

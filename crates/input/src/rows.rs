@@ -46,6 +46,10 @@ impl Syntax {
         // Concatenated files have byte order marks in the middle.
         while text.skip_while(|c| matches!(c, '\r' | '\n' | BYTE_ORDER_MARK))?.is_some() {
             let line = text.line();
+            // Splitting copies the cells, so it waits until the row may be complete.
+            if memchr::memchr2(b'\r', b'\n', text.rest().as_bytes()).is_none() && text.extend()? {
+                continue;
+            }
             let row = self.split_row(text.rest()).with_context(|| format!("line {line}"))?;
             let has_line_end = row.as_ref().is_some_and(|(_, rest)| !rest.is_empty());
             if !has_line_end && !text.is_complete() {
@@ -94,17 +98,12 @@ impl Syntax {
             let content = if self.trims { content.trim() } else { content };
             return Some((Cell { text: content.to_owned(), is_quoted: false }, rest));
         }
-        let mut content = String::new();
         let mut rest = start;
-        loop {
-            let (part, after) = rest[1..].split_once('"')?;
-            content.push_str(part);
-            if !after.starts_with('"') {
-                let cell = Cell { text: content, is_quoted: true };
-                return Some((cell, after.trim_start_matches(is_space)));
-            }
-            content.push('"');
-            rest = after;
+        while let Some(quoted) = rest.strip_prefix('"') {
+            (_, rest) = quoted.split_once('"')?;
         }
+        let content = &start[1..start.len() - rest.len() - 1];
+        let cell = Cell { text: content.replace("\"\"", "\""), is_quoted: true };
+        Some((cell, rest.trim_start_matches(is_space)))
     }
 }

@@ -97,9 +97,29 @@ fn extract(archive: impl Read + Seek) -> anyhow::Result<Source> {
     })
 }
 
+/// All bytes, or `None` if there are more than `bytes_max`. It needs no more memory than that.
+///
 /// # Errors
-/// If the directory has the files of Redis, with the way to load them.
+/// If the input cannot be read.
+pub fn read_at_most(input: impl Read, bytes_max: usize) -> io::Result<Option<Vec<u8>>> {
+    // Growing would copy the bytes. The unused part is never resident.
+    let mut bytes = Vec::with_capacity(bytes_max + 1);
+    input.take(bytes_max as u64 + 1).read_to_end(&mut bytes)?;
+    Ok((bytes.len() <= bytes_max).then_some(bytes))
+}
+
+/// # Errors
+/// If this is a directory of Redis, or a file that is incomplete without it, with the way to load
+/// it.
 pub fn refuse_redis_directory(path: &Path) -> anyhow::Result<()> {
+    if path.to_string_lossy().ends_with(".incr.aof") {
+        bail!(
+            "it has the commands of only the latest changes: for all keys, start Redis or Valkey \
+             on its directory with `--appendonly yes`, then run `flotilla import --from \
+             redis://HOST`; for only these commands, {}",
+            BinaryFormat::RedisCommands.next_step()
+        );
+    }
     for entry in path.read_dir().into_iter().flatten().flatten() {
         let name = entry.file_name();
         if [".rdb", ".aof", "appendonlydir"].iter().any(|end| name.to_string_lossy().ends_with(end))

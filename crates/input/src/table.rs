@@ -3,6 +3,7 @@
 use crate::cell_warnings::check_cell;
 use crate::document::DocumentColumns;
 use crate::header::{Column, Header, SEPARATORS};
+use crate::lifetime::Lifetime;
 use crate::options::LastRow;
 use crate::record::{Draft, Field, Record, is_same_name};
 use crate::rows::{Cell, Row};
@@ -91,7 +92,15 @@ impl TableReader {
             return documents.convert(&row, options, warnings);
         }
         let mut draft = Draft::default();
-        for (cell, Column { name, field }) in row.cells.into_iter().zip(&self.header.columns) {
+        let mut lifetime = Lifetime::default();
+        for (cell, column) in row.cells.into_iter().zip(&self.header.columns) {
+            let Column { name, field, .. } = column;
+            if let Some(field) = column.lifetime {
+                lifetime.set_text(field, name, &cell.text, options)?;
+            }
+            if let Some(property) = column.left_out {
+                property.leave_out(name, &cell.text, row.line, &mut lifetime, warnings);
+            }
             let is_set = match field {
                 None | Some(Field::Ignored) => false,
                 Some(Field::Key | Field::Value) => !cell.text.is_empty(),
@@ -105,7 +114,9 @@ impl TableReader {
             }
         }
         draft.value.get_or_insert_default();
-        draft.finish(row.line)
+        let mut record = draft.finish(row.line)?;
+        lifetime.apply(&mut record, warnings);
+        Ok(record)
     }
 
     fn check_shape(&self, row: &Row, options: &InputOptions) -> anyhow::Result<()> {

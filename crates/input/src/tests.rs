@@ -9,11 +9,14 @@ struct Flags {
     options: InputOptions,
 }
 
+pub(crate) fn open(input: impl AsRef<[u8]>, flags: &str) -> anyhow::Result<Records> {
+    let flags = Flags::try_parse_from(["import"].into_iter().chain(flags.split_whitespace()))?;
+    Records::open(Box::new(Cursor::new(input.as_ref().to_vec())), &flags.options)
+}
+
 /// The records as `key=value` or `key=value@expiry`, and the warnings.
 pub(crate) fn read(input: impl AsRef<[u8]>, flags: &str) -> anyhow::Result<(Vec<String>, String)> {
-    let flags = Flags::try_parse_from(["import"].into_iter().chain(flags.split_whitespace()))?;
-    let mut records =
-        Records::open(Box::new(Cursor::new(input.as_ref().to_vec())), &flags.options)?;
+    let mut records = open(input, flags)?;
     let mut found = Vec::new();
     while let Some(Record { key, value, expires_at_ms, .. }) = records.read()? {
         let expiry = expires_at_ms.map(|expiry| format!("@{expiry}")).unwrap_or_default();
@@ -111,10 +114,10 @@ fn ambiguous_input_names_the_flag_that_settles_it() {
         (b"key,value\na,1\nTotal,1\n", "--last-row skip", "a=1"),
         (b"key,value\nTotal,1\n", "--last-row keep", "Total=1"),
         (b"By,me\r\n\r\nkey,value\r\na,1", "--skip-lines 2", "a=1"),
-        (b"key,value,ttl\na,1,30", "--ignore-field ttl", "a=1"),
+        (b"key,value,flags\na,1,30", "--ignore-field flags", "a=1"),
         (b"[draft]\nkey,value\na,1", "--format csv", "a=1"),
         (b"// keys\n{\"key\":\"a\",\"value\":\"1\"}", "--skip-lines 1", "a=1"),
-        (br#"{"key":"a","value":"1","ttl":3}"#, "--ignore-field ttl", "a=1"),
+        (br#"{"key":"a","value":"1","size":3}"#, "--ignore-field size", "a=1"),
         (br#"{"key":"a","value":1.50}"#, "--json-values", "a=1.50"),
         (br#"{"key":"a","value":null}"#, "--json-values", "a=null"),
         (br#"{"name":"a","value":"1"}"#, "--key-field name", "a=1"),

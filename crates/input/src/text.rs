@@ -9,6 +9,8 @@ use std::io::Read;
 pub(super) const CHUNK_BYTES: usize = 64 << 10;
 /// Enough for the largest value (64 MiB) in base64 and its key.
 pub(super) const RECORD_BYTES_MAX: usize = 96 << 20;
+/// A longer window gets its full capacity at once.
+const GROWING_BYTES_MAX: usize = 4 << 20;
 
 pub(super) struct Text {
     bytes: Box<dyn Read>,
@@ -151,10 +153,20 @@ impl Text {
             );
         }
         let wanted = self.window.len().min(RECORD_BYTES_MAX - self.window.len()).max(CHUNK_BYTES);
-        let count = self.bytes.by_ref().take(wanted as u64).read_to_end(&mut self.undecoded)?;
-        self.is_complete = count < wanted;
+        if self.window.len() > GROWING_BYTES_MAX {
+            // Growing in steps would copy the window. The unused part is never resident.
+            self.window.reserve_exact(RECORD_BYTES_MAX + GROWING_BYTES_MAX - self.window.len());
+        }
         let decoded = self.window.len();
-        let is_valid = self.decode();
+        let mut is_valid = true;
+        for _ in 0..wanted.div_ceil(CHUNK_BYTES) {
+            let mut chunk = self.bytes.by_ref().take(CHUNK_BYTES as u64);
+            self.is_complete = chunk.read_to_end(&mut self.undecoded)? < CHUNK_BYTES;
+            is_valid = self.decode();
+            if self.is_complete || !is_valid || self.window.len() >= RECORD_BYTES_MAX {
+                break;
+            }
+        }
         if self.first_non_ascii_line.is_none() {
             self.check_first_non_ascii_line(decoded)?;
         }

@@ -8,8 +8,10 @@ use std::io;
 use std::ops::Range;
 
 pub const KEY_BYTES_MAX: usize = 4096;
-/// Default limit; the setting allows up to 64 MiB.
+/// The default of `--value-bytes-max`.
 pub const VALUE_BYTES_DEFAULT_MAX: usize = 8 << 20;
+/// The log and the connections between nodes support values up to this size.
+pub const VALUE_BYTES_CEILING: usize = 64 << 20;
 /// The same number as in Redis Cluster.
 pub const SLOT_COUNT: u32 = 16384;
 /// Added to the version counter of a recovered shard, because the lost nodes may have used higher

@@ -53,8 +53,8 @@ pub use field_times::FieldTimes;
 pub use id::{ClusterId, GroupId, NodeId, ReplicaId, ReplicaKey, ShardId};
 pub use id_map::{Id, IdMap, IdSet};
 pub use key::{
-    Condition, KEY_BYTES_MAX, Key, KeyError, Match, SLOT_COUNT, Slot, VALUE_BYTES_DEFAULT_MAX,
-    VERSION_MARGIN, Version,
+    Condition, KEY_BYTES_MAX, Key, KeyError, Match, SLOT_COUNT, Slot, VALUE_BYTES_CEILING,
+    VALUE_BYTES_DEFAULT_MAX, VERSION_MARGIN, Version,
 };
 pub use key_head::{CHUNK_BYTES, INLINE_VALUE_BYTES_MAX, KeyHead};
 pub use key_range::KeyRange;

@@ -5,7 +5,10 @@ use anyhow::{Context, anyhow};
 use clap::{Args, ValueEnum};
 use flotilla_api::http::parse_duration;
 use flotilla_client::{Method, Request};
+use flotilla_input::read_at_most;
+use flotilla_types::{ByteSize, VALUE_BYTES_CEILING, VALUE_BYTES_DEFAULT_MAX};
 use std::ffi::OsString;
+use std::fs::File;
 use std::io::Read;
 use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;
@@ -64,14 +67,11 @@ impl PutArgs {
         }
         let value = match (&self.file, self.value) {
             (Some(file), _) => {
-                std::fs::read(file).with_context(|| format!("cannot read {}", file.display()))?
+                let value = File::open(file).map_err(Into::into).and_then(read_value);
+                value.with_context(|| format!("cannot read {}", file.display()))?
             }
             (None, Some(value)) if value != "-" => value.into_vec(),
-            _ => {
-                let mut value = Vec::new();
-                std::io::stdin().read_to_end(&mut value).context("cannot read standard input")?;
-                value
-            }
+            _ => read_value(std::io::stdin()).context("cannot read standard input")?,
         };
         let mut request = Request::new(Method::PUT, path).body(value);
         if let Some(version) = self.if_version {
@@ -94,4 +94,16 @@ impl PutArgs {
         }
         Ok(ExitCode::SUCCESS)
     }
+}
+
+/// The node reports its own limit, which may be lower.
+fn read_value(input: impl Read) -> anyhow::Result<Vec<u8>> {
+    read_at_most(input, VALUE_BYTES_CEILING)?.with_context(|| {
+        format!(
+            "it is larger than {}, the highest limit for a value (--value-bytes-max, {} by \
+             default): divide it among several keys",
+            ByteSize(VALUE_BYTES_CEILING as u64),
+            ByteSize(VALUE_BYTES_DEFAULT_MAX as u64)
+        )
+    })
 }

@@ -1,19 +1,19 @@
 //! `flotilla txn`: runs a transaction and prints its results as JSON.
 
-use anyhow::{Context, anyhow, ensure};
+use anyhow::{Context, anyhow};
 use clap::Args;
 use flotilla_api::text;
 use flotilla_client::{Method, Request};
 use flotilla_console::output::print_json;
 use flotilla_console::{CommandError, Database, Target};
-use flotilla_input::{decompress, json_syntax};
-use flotilla_types::ByteSize;
-use std::io::{IsTerminal, Read, stdin};
+use flotilla_input::{decompress, json_syntax, read_at_most};
+use flotilla_types::{ByteSize, Transaction, VALUE_BYTES_CEILING};
+use std::io::{IsTerminal, stdin};
 use std::path::Path;
 use std::process::ExitCode;
 
-/// Above the limit of any cluster. It bounds the memory for compressed input.
-const INPUT_MAX: ByteSize = ByteSize(512 << 20);
+/// Parsing takes many times the size of the text, so only the server checks a longer one.
+const CHECKED_BYTES_MAX: usize = 2 << 20;
 
 #[derive(Args, Debug)]
 pub(crate) struct TxnArgs {
@@ -44,7 +44,9 @@ impl TxnArgs {
             }
             _ => read_standard_input().context("cannot read standard input")?,
         };
-        check_syntax(&json)?;
+        if json.len() <= CHECKED_BYTES_MAX {
+            check_syntax(&json)?;
+        }
         let mut request = Request::new(Method::POST, "/v1/txn").body(json);
         if let Some(key) = self.idempotency_key {
             request = request.header("idempotency-key", key);
@@ -76,8 +78,10 @@ fn check_syntax(json: &str) -> Result<(), CommandError> {
 }
 
 fn read_standard_input() -> anyhow::Result<String> {
-    let mut bytes = Vec::new();
-    let length = decompress(Box::new(stdin()))?.take(INPUT_MAX.0 + 1).read_to_end(&mut bytes)?;
-    ensure!(length as u64 <= INPUT_MAX.0, "it is larger than {INPUT_MAX}: use `flotilla import`");
+    // No cluster accepts more.
+    let bytes_max = Transaction::data_bytes_max(VALUE_BYTES_CEILING);
+    let bytes = read_at_most(decompress(Box::new(stdin()))?, bytes_max)?.with_context(|| {
+        format!("it is larger than {}: use `flotilla import`", ByteSize(bytes_max as u64))
+    })?;
     Ok(text::decode(&bytes)?.into_owned())
 }

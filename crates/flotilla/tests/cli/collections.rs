@@ -253,7 +253,7 @@ fn import_refuses_incomplete_collection() {
         (part(2, false), "part 2 does not follow"),
         (r#"{"key":"k","type":"list","length":900}"#.to_owned(), "missing items"),
         (r#"{"key":"k","type":"set","items":[{}]}"#.to_owned(), "items[0]: member or"),
-        (r#"{"key":"k","value":"v","type":"list"}"#.to_owned(), "unknown field `type`"),
+        (r#"{"key":"k","value":"v","type":"list"}"#.to_owned(), "expected an array"),
         (r#"{"key":"k","value":"v","db":16}"#.to_owned(), "invalid `db`"),
     ] {
         std::fs::write(&file, text).expect("written");

@@ -337,10 +337,10 @@ fn check_expiry(dir: &Path, first: &str, last: &str) {
         "{done}"
     );
     assert_eq!(flotilla(&["get", "lock", "--endpoint", last]).0, 3);
-    std::fs::write(&path, "{\"key\":\"lock\",\"value\":\"me\",\"ttl\":\"30s\"}\n")
+    std::fs::write(&path, "{\"key\":\"lock\",\"value\":\"me\",\"ttl\":\"soon\"}\n")
         .expect("written");
     let (code, _, error) = flotilla(&["import", &path, "--endpoint", first]);
-    assert!(code == 1 && error.contains("line 1: unknown field `ttl`"), "{error}");
+    assert!(code == 1 && error.contains("line 1: invalid `ttl`"), "{error}");
     std::fs::remove_file(&path).expect("the file");
     assert!(!Path::new(&format!("{path}.import")).exists(), "there is nothing to continue");
 }

@@ -55,6 +55,8 @@ pub(super) fn import_file_seeds() -> Vec<Vec<u8>> {
         "sep=|\nvalue_b64|key\n/w==|a\n",
         r#"[{"key":"ä","flags":1,"value":"MQ=="}]"#,
         r#"{"header":{},"kvs":[{"key":"YQ==","lease":1}],"more":true,"count":2}"#,
+        r#"{"z":{"type":"zset","value":[["a",1.5]],"ttl":9.5,"expireat":4102444800.5}}"#,
+        r#"{"key":"s","type":"stream","ttl":"1m","value":[{"id":"1-0","body":{"f":"v"}}]}"#,
     ];
     let mut seeds = ndjson_line_seeds();
     seeds.extend(files.map(Vec::from));

@@ -14,6 +14,7 @@ pub(super) use object::{from_map_entry, from_object};
 pub(super) use row::DocumentColumns;
 
 use crate::options::Format;
+use crate::property::Property;
 use crate::record::{Draft, Record, excerpt, is_same_name};
 use crate::{InputOptions, Warnings};
 use anyhow::{anyhow, bail, ensure};
@@ -77,7 +78,8 @@ fn find_ignored(
 struct Members {
     /// With commas between them.
     json: String,
-    has_expiry: bool,
+    /// The name of a member such as `ttl`.
+    expiry: Option<String>,
 }
 
 impl Members {
@@ -88,7 +90,9 @@ impl Members {
         self.json.push_str(&quote(name));
         self.json.push(':');
         self.json.push_str(json);
-        self.has_expiry |= name == "expires_at_ms";
+        if Property::named(name) == Some(Property::Expiry) {
+            self.expiry = Some(excerpt(name));
+        }
     }
 
     fn into_record(
@@ -99,9 +103,9 @@ impl Members {
         warnings: &mut Warnings,
     ) -> anyhow::Result<Record> {
         ensure!(!key.is_empty(), "the key is empty: fill it in, or delete the record");
-        if self.has_expiry {
-            let warning = "expires_at_ms is stored in the document, and its key does not expire";
-            warnings.add(line, warning);
+        if let Some(name) = self.expiry {
+            let warning = format!("{name} is stored in the document, and its key does not expire");
+            warnings.add(line, &warning);
         }
         let json = format!("{{{}}}", self.json);
         let document = parse_document(json.as_bytes(), usize::MAX)

@@ -44,6 +44,13 @@ fn members_of(
     options: &InputOptions,
     warnings: &mut Warnings,
 ) -> Members {
+    if object.has_type_and_value() {
+        warnings.add(
+            line,
+            "the record looks like a key of a dump, but becomes a document: without --documents, \
+             the key gets its type, TTL and database",
+        );
+    }
     let names = Vec::from_iter(object.fields().map(|(name, _)| name));
     let ignored = find_ignored(&names, line, options, warnings);
     let mut members = Members::default();

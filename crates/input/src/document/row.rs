@@ -4,7 +4,7 @@
 //! `1.10`, and would give one column two types, of which an index accepts only one.
 
 use super::{Members, find_ignored, find_name, quote};
-use crate::cell_warnings::{cell_warning, check_cell};
+use crate::cell_warnings::{cell_warning, check_cell, may_be_grouped};
 use crate::header::Header;
 use crate::record::{Field, Record, excerpt};
 use crate::rows::{Cell, Row, Syntax};
@@ -178,12 +178,4 @@ impl Column {
 /// Whether the text is a number in the syntax of JSON.
 fn is_number(text: &str) -> bool {
     text.parse::<serde_json::Number>().is_ok()
-}
-
-/// Whether the point in a number such as `12.345` may separate thousands.
-fn may_be_grouped(number: &str) -> bool {
-    number
-        .trim_start_matches('-')
-        .split_once('.')
-        .is_some_and(|(whole, fraction)| whole != "0" && whole.len() <= 3 && fraction.len() == 3)
 }

@@ -13,7 +13,7 @@ use flotilla_api::http::{parse_database, parse_duration};
 use flotilla_client::{Authorities, key_files};
 use flotilla_console::output::{print_line, warn};
 use flotilla_console::resume::{interruption, is_stream};
-use flotilla_console::{CommandError, Target, block_on};
+use flotilla_console::{CommandError, Target, block_on, clock};
 use flotilla_input::{InputOptions, Record, Records, Source, refuse_redis_directory};
 use flotilla_types::Space;
 use indicatif::{HumanCount, ProgressBar, ProgressFinish, ProgressStyle};
@@ -150,9 +150,10 @@ impl ImportArgs {
     }
 
     fn open(&self) -> anyhow::Result<Source> {
-        if let Some(path) = self.path().filter(|path| path.is_dir()) {
+        if let Some(path) = self.path() {
             refuse_redis_directory(path)?;
-            anyhow::bail!(
+            anyhow::ensure!(
+                !path.is_dir(),
                 "it is a directory: import each file, or use `flotilla restore` for a backup"
             );
         }
@@ -305,12 +306,14 @@ impl Transfer {
     async fn write_all(&mut self, target: &Target) -> anyhow::Result<()> {
         let mut databases = BTreeSet::new();
         let mut saved_at = Instant::now();
+        let start_ms = clock::now().0;
         while let Some(record) = self.records.read()? {
             if let Some(state_file) = &mut self.state_file {
                 state_file.add(&record);
             }
             self.import.note_field_deadlines(&record.field_deadlines());
-            let Record { line, space, key, part, value, expires_at_ms, .. } = record;
+            let Record { line, space, key, part, value, expires_at_ms, ttl_ms, .. } = record;
+            let expires_at_ms = expires_at_ms.or(ttl_ms.map(|ttl_ms| start_ms + ttl_ms));
             let kind = match part {
                 Some(part) => Kind::Items(part),
                 None if record.is_library => Kind::Library,

@@ -146,7 +146,7 @@ impl Progress {
 
 impl Position {
     fn after(&self, record: &Record) -> Position {
-        let expiry = record.expires_at_ms.unwrap_or(u64::MAX);
+        let expiry = record.expires_at_ms.or(record.ttl_ms).unwrap_or(u64::MAX);
         let numbers = [record.key.len() as u64, record.value.len() as u64, expiry];
         let numbers = numbers.map(u64::to_le_bytes);
         let value_type = match record.part {
@@ -189,7 +189,7 @@ mod tests {
     #[test]
     fn import_continues_after_the_acknowledged_records() -> anyhow::Result<()> {
         let array = r#"[{"key":"a","value":"1"},{"key":"b","value":"2"}]"#;
-        for content in [&format!("\u{feff}{LINES}"), array, "key;value\r\na;1\r\nb;2"] {
+        for content in [&format!("\u{feff}{LINES}"), array, "key;value;ttl\r\na;1;9\r\nb;2"] {
             let dir = tempfile::tempdir()?;
             let path = dir.path().join("keys");
             let (mut state, mut records) = resume(&path, content, 1)?;
