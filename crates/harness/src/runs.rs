@@ -259,7 +259,17 @@ pub const RUNS: &[Run] = &[
         name: "compare-redis",
         about: "the same random commands to Flotilla and Valkey 9.1 (valkey-server)",
         options: "--rounds 7000",
-        kind: Custom(|context, report| Box::pin(compare_redis::run(context, report))),
+        kind: Custom(|context, report| {
+            Box::pin(compare_redis::run(compare_redis::VALKEY, context, report))
+        }),
+    },
+    Run {
+        name: "compare-redis-8",
+        about: "the same for the commands from Redis 8, with Redis 8.8 (redis-server-8.8)",
+        options: "--rounds 3000",
+        kind: Custom(|context, report| {
+            Box::pin(compare_redis::run(compare_redis::REDIS_8, context, report))
+        }),
     },
     Run {
         name: "pipelines",

@@ -124,7 +124,7 @@ impl Session<'_> {
         }
         self.user.check_rights(command.name, command, words, &parsed, database)?;
         self.relief = self.user.rights().map_or(Relief::None, Relief::of_user);
-        self.check_format_level(command, &parsed)?;
+        self.check_format_level(command, words, &parsed)?;
         if self.protocol == Protocol::Resp2 && !self.subscriptions.is_empty() {
             parsed = pubsub::restrict(command, words, parsed)?;
         }
@@ -162,9 +162,21 @@ impl Session<'_> {
         }
     }
 
-    fn check_format_level(&self, command: &Command, parsed: &Parsed) -> Result<(), Value> {
+    fn check_format_level(
+        &self,
+        command: &Command,
+        words: &[Bytes],
+        parsed: &Parsed,
+    ) -> Result<(), Value> {
         let feature = match parsed {
             _ if command.has(Flags::FUNCTIONS) => Feature::Functions,
+            _ if command.has(Flags::REDIS_8) => Feature::Redis8Commands,
+            Parsed::NeedsExecutor
+                if !self.service.node.allows(Feature::Redis8Commands)
+                    && command.is_from_redis_8(&words[1..]) =>
+            {
+                Feature::Redis8Commands
+            }
             Parsed::NeedsExecutor if command.has(Flags::COMPARES) => Feature::Functions,
             Parsed::NeedsExecutor if command.has(Flags::DOCUMENTS) => Feature::Documents,
             _ if command.has(Flags::FIELD_DEADLINES) => Feature::FieldDeadlines,

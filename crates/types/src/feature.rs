@@ -118,6 +118,8 @@ pub enum Feature {
     Documents,
     /// Indexes have definitions, and leaders keep views for searches.
     Search,
+    /// Executors know the commands and options of Redis 8 for strings and streams.
+    Redis8Commands,
 }
 
 impl Feature {
@@ -175,6 +177,7 @@ impl Feature {
             Feature::SizedCopies
             | Feature::Documents
             | Feature::Search
+            | Feature::Redis8Commands
             | Feature::RoutedPops
             | Feature::PutBatches
             | Feature::ShardSetting

@@ -4,6 +4,8 @@
 use crate::WriteRefusal;
 use rustc_apfloat::ieee::X87DoubleExtended;
 use rustc_apfloat::{Float, Round, Status};
+use std::fmt;
+use std::ops::Neg;
 
 /// Redis refuses longer numbers.
 const TEXT_BYTES_MAX: usize = 5 * 1024 - 1;
@@ -11,6 +13,44 @@ const TEXT_BYTES_MAX: usize = 5 * 1024 - 1;
 const EXPONENT_MAX: i64 = 20_000;
 /// Redis prints 17 decimals.
 const SCALE: u128 = 10u128.pow(17);
+
+/// A number with 80 bits. It is never NaN. Only a finite one can be printed.
+#[derive(Clone, Copy, Debug, PartialEq, PartialOrd)]
+pub struct LongDouble(X87DoubleExtended);
+
+impl LongDouble {
+    pub fn parse(text: &[u8]) -> Option<LongDouble> {
+        parse(text).map(LongDouble)
+    }
+
+    /// The largest finite number.
+    pub fn largest() -> LongDouble {
+        LongDouble(X87DoubleExtended::largest())
+    }
+
+    pub fn is_finite(self) -> bool {
+        self.0.is_finite()
+    }
+
+    /// `None` unless the sum is finite.
+    pub fn checked_add(self, other: LongDouble) -> Option<LongDouble> {
+        Some(LongDouble((self.0 + other.0).value)).filter(|sum| sum.is_finite())
+    }
+}
+
+impl Neg for LongDouble {
+    type Output = LongDouble;
+
+    fn neg(self) -> LongDouble {
+        LongDouble(-self.0)
+    }
+}
+
+impl fmt::Display for LongDouble {
+    fn fmt(&self, formatter: &mut fmt::Formatter) -> fmt::Result {
+        formatter.write_str(&print(self.0))
+    }
+}
 
 /// The sum of two numbers in text, as `INCRBYFLOAT` prints it.
 pub fn add(a: &[u8], b: &[u8]) -> Result<String, WriteRefusal> {
@@ -38,7 +78,8 @@ fn parse(text: &[u8]) -> Option<X87DoubleExtended> {
     let text = std::str::from_utf8(text).ok()?.to_ascii_lowercase();
     let unsigned = text.strip_prefix(['+', '-']).unwrap_or(&text);
     if matches!(unsigned, "inf" | "infinity") {
-        return Some(X87DoubleExtended::INFINITY);
+        let infinity = X87DoubleExtended::INFINITY;
+        return Some(if text.starts_with('-') { -infinity } else { infinity });
     }
     let (prefix, radix, separator) =
         if unsigned.starts_with("0x") { ("0x", 16, 'p') } else { ("", 10, 'e') };

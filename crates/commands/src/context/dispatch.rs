@@ -11,6 +11,7 @@ use crate::{
 };
 use bytes::Bytes;
 use flotilla_api::redis::Value;
+use flotilla_types::Feature;
 
 /// The work of finding and parsing a command.
 const COMMAND_UNITS: usize = 20;
@@ -73,6 +74,10 @@ impl Context<'_> {
     }
 
     fn act(&mut self, command: &Command, arguments: &Arguments) -> Result<Value, Stop> {
+        // A script must not work or fail by the release of the node that runs it.
+        if !self.allows(Feature::Redis8Commands) && command.is_from_redis_8(arguments.words) {
+            return Err(Stop::error(Feature::Redis8Commands.refusal("this command")));
+        }
         let call = match command.action {
             Action::Run(runner) | Action::Both(_, runner) => return runner(self, arguments),
             Action::Parse(parser) => parser(arguments)?,

@@ -53,9 +53,9 @@ impl Context<'_> {
     }
 }
 
-/// The commands on strings share their events, as they share their mutations.
-pub(super) fn rule_of(mutation: &Mutation, is_removed: bool) -> EventRule {
-    match mutation.as_edit() {
+/// The commands on strings share their events, as they share their mutations. `None` for a put.
+pub(super) fn rule_of(mutation: &Mutation, is_removed: bool) -> Option<EventRule> {
+    Some(match mutation.as_edit() {
         _ if is_removed => EventRule::Generic("del"),
         Some(Edit::SetDeadline { ttl: Some(_), .. }) => EventRule::Generic("expire"),
         Some(Edit::SetDeadline { ttl: None, .. }) => EventRule::Generic("persist"),
@@ -63,6 +63,6 @@ pub(super) fn rule_of(mutation: &Mutation, is_removed: bool) -> EventRule {
         Some(Edit::Splice { .. }) => EventRule::Edits("setrange"),
         Some(Edit::AddFloat(_)) => EventRule::Edits("incrbyfloat"),
         _ if matches!(mutation.change, Change::Increment { .. }) => EventRule::Edits("incrby"),
-        _ => EventRule::Edits("set"),
-    }
+        _ => return None,
+    })
 }

@@ -2,11 +2,13 @@
 //! strings has one definition, inside and outside of calls.
 
 use super::{Context, Row, Stop, events};
+use crate::events::EventRule;
 use crate::{Event, Plan};
+use bytes::Bytes;
 use flotilla_api::redis::Value;
 use flotilla_types::{
-    Change, Edit, FieldTimes, Head, Key, KeyHead, KeyUpdate, Mutation, MutationResult, Operation,
-    OperationResult, Stored, Timestamp, Ttl, Version, evaluate,
+    Change, Edit, FieldTimes, Head, Key, KeyAccess, KeyHead, KeyUpdate, Mutation, MutationResult,
+    Operation, OperationResult, Stored, Timestamp, Ttl, Version, evaluate,
 };
 
 /// Versions are assigned by the commit, and no reply of Redis has one.
@@ -41,7 +43,20 @@ impl Context<'_> {
         Ok(Value::Integer(1))
     }
 
-    fn require_operations(&mut self, operations: &[Operation]) -> Result<(), Stop> {
+    /// Like `SET` with a time, but the event of the new value has this name.
+    pub(crate) fn put_expiring(
+        &mut self,
+        key: &Key,
+        value: Bytes,
+        ttl: Ttl,
+        event: &'static str,
+    ) -> Result<(), Stop> {
+        self.require(KeyAccess::Write, key)?;
+        let put = Mutation::new(key.clone(), Change::Put { value, ttl: Some(ttl) });
+        self.mutate(&put, event).map(drop)
+    }
+
+    pub(crate) fn require_operations(&mut self, operations: &[Operation]) -> Result<(), Stop> {
         let rights = &self.caller().rights;
         let is_allowed = operations.iter().all(|operation| rights.allows_operation(operation));
         if is_allowed { Ok(()) } else { Err(self.deny("a key")) }
@@ -49,7 +64,7 @@ impl Context<'_> {
 
     fn operate(&mut self, operation: &Operation) -> Result<OperationResult, Stop> {
         if let Some(mutation) = operation.mutation() {
-            return self.mutate(mutation).map(OperationResult::Written);
+            return self.mutate(mutation, "set").map(OperationResult::Written);
         }
         let id = self.read(operation.key())?;
         let Some(Row { tag, value, ttl }) = self.overlay.entry(id).row.clone() else {
@@ -70,7 +85,11 @@ impl Context<'_> {
         }))
     }
 
-    fn mutate(&mut self, mutation: &Mutation) -> Result<MutationResult, Stop> {
+    fn mutate(
+        &mut self,
+        mutation: &Mutation,
+        put_event: &'static str,
+    ) -> Result<MutationResult, Stop> {
         let relative = self.with_relative_deadline(mutation);
         let mutation = relative.as_ref().unwrap_or(mutation);
         let key = &mutation.key;
@@ -92,7 +111,8 @@ impl Context<'_> {
         let (result, update) = evaluate(mutation, before.as_ref(), now, NO_VERSION);
         if let KeyUpdate::Set(after) = update {
             let is_removed = after.is_none();
-            self.set_event(events::rule_of(mutation, is_removed));
+            let rule = events::rule_of(mutation, is_removed);
+            self.set_event(rule.unwrap_or(EventRule::Edits(put_event)));
             let row = after.map(|Stored { head, value }| Row { tag: head.tag, value, ttl });
             self.write_as(id, row, mutation.keeps_value() && !is_removed)?;
             if !is_removed && matches!(mutation.change, Change::Put { ttl: Some(_), .. }) {

@@ -84,6 +84,8 @@ bitflags::bitflags! {
         const DOCUMENTS = 1 << 37;
         /// Its reply lists commands or modules, which depend on the format level.
         const LISTS_FEATURES = 1 << 38;
+        /// It needs `Feature::Redis8Commands`.
+        const REDIS_8 = 1 << 41;
     }
 }
 

@@ -1,7 +1,7 @@
 //! The groups of commands that Redis has in modules. Clients use a group if the server lists its
 //! module or its commands, so both appear only at a format level that allows them.
 
-use super::Command;
+use super::{Command, Flags};
 use crate::Parsed;
 use crate::arguments::{Arguments, ParseResult};
 use flotilla_api::redis::Value;
@@ -30,6 +30,9 @@ impl Module {
 impl Command {
     /// Whether `COMMAND` shows it.
     pub(super) fn is_listed_at(&self, format_level: u32) -> bool {
+        if self.has(Flags::REDIS_8) {
+            return Feature::Redis8Commands.is_allowed_at(format_level);
+        }
         let module = MODULES.iter().find(|module| module.group == self.group);
         module.is_none_or(|module| module.feature.is_allowed_at(format_level))
     }

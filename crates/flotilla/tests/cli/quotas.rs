@@ -39,6 +39,9 @@ fn write_that_adds_no_bytes_passes_on_each_path() {
             ("SETRANGE a 9 x", "SETRANGE a 10 x"),
             ("INCR n", "INCR m"),
             ("MSETNX a 1 c 1", "MSETNX c 1 d 1"),
+            ("MSETEX 1 a 9876543210 XX EX 999", "MSETEX 2 c 1 d 1 EX 999"),
+            ("INCREX n BYINT 0 EX 999", "INCREX m"),
+            ("DELEX a IFEQ other", "SET c 1 IFNE other"),
             ("MSET a 01234 b 012345678901234", "MSET a 012345 b 012345678901234"),
             (
                 "EVAL redis.call('MSET','a',ARGV[1],'b',ARGV[1]) 0 0123456789",

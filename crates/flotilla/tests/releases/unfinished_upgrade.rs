@@ -2,8 +2,9 @@
 
 use super::collections::start_with;
 use super::content::{Content, Preserved};
-use super::{RELEASE_02, RELEASE_03, RELEASE_04, current_binary};
+use super::{RELEASE_02, RELEASE_03, RELEASE_04, RELEASE_06, current_binary};
 use crate::cluster::TestCluster;
+use flotilla_api::redis::Value;
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 
@@ -77,6 +78,42 @@ fn redis_7_4_is_announced_and_accepted_only_after_the_upgrade() {
             stream.read_line(&mut reply).expect("a reply");
             assert_eq!(reply.contains("finish-upgrade"), is_refused, "{line}: {reply}");
         }
+    }
+}
+
+#[test]
+fn commands_from_redis_8_are_listed_and_accepted_only_after_the_upgrade() {
+    let mut cluster = TestCluster::unpack(RELEASE_06, "one-types");
+    let mut redis = start_with(&mut cluster, current_binary());
+    // Values and fields may look like the new options.
+    for line in ["SET {n}k ifne", "SET {n}k 1 IFEQ ifne", "XADD {n}s MAXLEN 9 * acked delref"] {
+        redis.run(line);
+    }
+    for is_refused in [true, false] {
+        if !is_refused {
+            cluster.finish_upgrade();
+        }
+        for line in [
+            "DIGEST {n}k",
+            "DELEX {n}k",
+            "MSETEX 1 {n}k 1",
+            "INCREX {n}k",
+            "SET {n}k 1 IFNE 1",
+            "XADD {n}s NOMKSTREAM KEEPREF * f v",
+            "XTRIM {n}s MAXLEN 1 ACKED",
+            "XDELEX {n}s IDS 1 1",
+            "XACKDEL {n}s g IDS 1 1",
+        ] {
+            for line in [line, &format!("EVAL return(redis.call(unpack(ARGV))) 0 {line}")] {
+                let reply = format!("{:?}", redis.try_run(line));
+                assert_eq!(reply.contains("needs format level 6"), is_refused, "{line}: {reply}");
+            }
+            // The client's node refuses it, because the leader may not know it.
+            redis.run("MULTI");
+            assert_eq!(matches!(redis.try_run(line), Value::Error(_)), is_refused, "{line}");
+            redis.run("DISCARD");
+        }
+        assert_eq!(format!("{:?}", redis.run("COMMAND INFO delex")).contains("delex"), !is_refused);
     }
 }
 

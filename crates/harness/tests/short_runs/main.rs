@@ -94,6 +94,12 @@ fn compare_redis() {
 }
 
 #[test]
+#[ignore = "needs redis-server-8.8"]
+fn compare_redis_8() {
+    expect_no_faults("compare-redis-8 --rounds 200 --nodes 1");
+}
+
+#[test]
 #[ignore = "long"]
 fn pipelines() {
     expect_no_faults("pipelines --rounds 30");

@@ -3,7 +3,7 @@
 use super::{Client, start_with};
 use crate::servers::on_one_thread;
 
-/// Commands, and the events of the key `k`, as in Valkey 9.1.
+/// Commands, and the events of the key `k`, as in Valkey 9.1 or Redis 8.8.
 const EVENTS: &str = "HMSET k a 1 b 2; HSETNX k a 2; HINCRBY k a 1; HDEL k c -> hset hincrby
     HSET k b 2; HDEL k a b -> hset hdel del
     HSETEX k EX 99 FIELDS 2 a 1 b 2; HGETEX k PERSIST FIELDS 1 a -> hset hexpire hpersist
@@ -19,6 +19,10 @@ const EVENTS: &str = "HMSET k a 1 b 2; HSETNX k a 2; HINCRBY k a 1; HDEL k c -> 
     ZADD k 1 a; ZADD k 1 a; ZINCRBY k 1 a; BZPOPMAX k 0 -> zadd zincr zpopmax del
     XADD k 1 f v; XADD k MAXLEN 1 2 f v; XGROUP CREATE k g 0 -> xadd xadd xtrim xgroup-create
     XREADGROUP GROUP g c STREAMS k >; XACK k g 2; DEL k -> xgroup-createconsumer del
+    XADD k 1 f v; XADD k 2 f v; XGROUP CREATE k g 0; XDELEX k IDS 1 1 -> xadd xadd xgroup-create xdel
+    XCLAIM k g c 0 2 FORCE; XACKDEL k g ACKED IDS 1 2; DELEX k -> xgroup-createconsumer del
+    INCREX k EX 99; INCREX k UBOUND 0; INCREX k BYFLOAT 1 PERSIST -> incrby expire incrbyfloat persist
+    INCREX k PXAT 1; INCREX k PXAT 1; MSETEX 1 k 1 EX 99; DELEX k IFNE 2 -> del set expire del
     SET k 1 EX 999 -> set expire
     DECR k; SET k 2 KEEPTTL; APPEND k 0; LPUSH k a; PERSIST k -> incrby set append persist
     EVAL redis.call('del','k')redis.call('setex','k',99,1) 0 -> del set expire

@@ -13,6 +13,7 @@ mod documents;
 mod events;
 mod figures;
 mod many_keys;
+mod newer_commands;
 mod operator;
 mod pipelines;
 mod pubsub;

@@ -1,7 +1,8 @@
-//! Commands that change the entries: `XADD`, `XTRIM`, `XDEL` and `XSETID`.
+//! Commands that change the entries: `XADD`, `XTRIM` and `XSETID`.
 
 use super::id::NewId;
-use super::{ENTRIES, Stream, StreamId, number, unsigned};
+use super::references::{Policy, SearchLimits};
+use super::{ENTRIES, Stream, StreamId, number, size, unsigned};
 use crate::arguments::{Arguments, is, syntax_error, wrong_arity};
 use crate::tree::gather;
 use crate::{Context, Event, Stop};
@@ -28,12 +29,21 @@ struct Trim {
     threshold: Option<Threshold>,
     is_approximate: bool,
     limit: Option<u64>,
+    policy: Option<Policy>,
 }
 
 impl Trim {
     /// Takes the options at the start of `words`, and returns the rest.
     fn parse<'a>(&mut self, mut words: &'a [Bytes]) -> Result<&'a [Bytes], Value> {
-        while let [option, value, rest @ ..] = words {
+        while let [option, rest @ ..] = words {
+            if self.policy.is_none()
+                && let Some(policy) = Policy::of_option(option)
+            {
+                self.policy = Some(policy);
+                words = rest;
+                continue;
+            }
+            let [value, rest @ ..] = rest else { break };
             if is(option, "limit") {
                 self.limit = Some(unsigned(value, "The LIMIT argument must be >= 0.")?);
                 words = rest;
@@ -73,40 +83,101 @@ impl Trim {
 
     /// Returns the number of removed entries.
     fn apply(&self, cx: &mut Context, stream: &mut Stream) -> Result<u64, Stop> {
-        let mut count = match self.threshold {
+        let excess = match self.threshold {
             None => 0,
             Some(Threshold::MaxLength(length)) => stream.len().saturating_sub(length),
             Some(Threshold::MinId(id)) => stream.rank(cx, id)?,
         };
-        if self.is_approximate {
-            if let limit @ 1.. = self.limit.unwrap_or(TRIM_LIMIT_DEFAULT) {
-                count = count.min(limit);
-            }
-            if (1..stream.len()).contains(&count) {
-                // The newest entry stands for all, because `XADD` has already read its page.
-                let newest = stream.trees.at(cx, ENTRIES, stream.len() - 1)?;
-                let entry_bytes = stream.intact(newest)?.value.len().max(1);
-                let step = (TRIM_STEP_BYTES / entry_bytes).clamp(1, TRIM_STEP_ENTRIES) as u64;
-                let step_max = ((stream.len() - count) / 2).max(TRIM_STEP_ENTRIES_SHORT);
-                count -= count % step.min(step_max);
-            }
+        if excess == 0 {
+            return Ok(0);
         }
+        let count = match self.policy.unwrap_or_default() {
+            Policy::KeepReferences => {
+                let count = excess.min(self.limit_or(TRIM_LIMIT_DEFAULT));
+                let count =
+                    if self.is_approximate { whole_steps(cx, stream, count)? } else { count };
+                if count > 0 {
+                    stream.trees.remove_range(cx, ENTRIES, 0..count)?;
+                }
+                count
+            }
+            Policy::DeleteReferences => {
+                // Each entry may be pending in each group.
+                let default = TRIM_LIMIT_DEFAULT.div_ceil(stream.group_count().max(1));
+                let count = excess.min(self.limit_or(default));
+                stream.remove_references_to_oldest(cx, count)?;
+                stream.trees.remove_range(cx, ENTRIES, 0..count)?;
+                count
+            }
+            Policy::OnlyAcknowledged => self.remove_acknowledged(cx, stream, excess)?,
+        };
         if count > 0 {
-            stream.trees.remove_range(cx, ENTRIES, 0..count)?;
             stream.update_first_id(cx)?;
         }
         Ok(count)
     }
+
+    /// For `MAXLEN`, later entries go instead of those that must stay.
+    fn remove_acknowledged(
+        &self,
+        cx: &mut Context,
+        stream: &mut Stream,
+        excess: u64,
+    ) -> Result<u64, Stop> {
+        let is_by_id = matches!(self.threshold, Some(Threshold::MinId(_)));
+        let limit = self.limit_or(TRIM_LIMIT_DEFAULT);
+        let limits = SearchLimits {
+            end: if is_by_id { excess } else { stream.len() },
+            found_max: excess.min(limit),
+            passed_pending_max: limit.max(TRIM_LIMIT_DEFAULT),
+        };
+        let runs = stream.unreferenced_ranks(cx, limits)?;
+        gather(runs.iter().rev(), |run| stream.trees.remove_range(cx, ENTRIES, run.clone()))?;
+        Ok(runs.iter().map(size).sum())
+    }
+
+    /// The most entries that may be removed.
+    fn limit_or(&self, default: u64) -> u64 {
+        match self.limit.unwrap_or(default) {
+            limit @ 1.. if self.is_approximate => limit,
+            _ => u64::MAX,
+        }
+    }
+
+    /// Like [`Trim::parse`], for `XADD`. Also returns whether it may create the stream.
+    fn parse_for_add<'a>(&mut self, words: &'a [Bytes]) -> Result<(&'a [Bytes], bool), Value> {
+        let mut may_create = true;
+        let mut words = self.parse(words)?;
+        while words.first().is_some_and(|word| is(word, "nomkstream")) {
+            may_create = false;
+            words = self.parse(&words[1..])?;
+        }
+        Ok((words, may_create))
+    }
+}
+
+/// Rounds a number of entries down, for `~`.
+fn whole_steps(cx: &mut Context, stream: &Stream, count: u64) -> Result<u64, Stop> {
+    if count == stream.len() {
+        return Ok(count);
+    }
+    // The newest entry stands for all, because `XADD` has already read its page.
+    let newest = stream.trees.at(cx, ENTRIES, stream.len() - 1)?;
+    let entry_bytes = stream.intact(newest)?.value.len().max(1);
+    let step = (TRIM_STEP_BYTES / entry_bytes).clamp(1, TRIM_STEP_ENTRIES) as u64;
+    let step_max = ((stream.len() - count) / 2).max(TRIM_STEP_ENTRIES_SHORT);
+    Ok(count - count % step.min(step_max))
+}
+
+/// Whether the arguments of `XADD` or `XTRIM` name a [`Policy`].
+pub(super) fn has_policy(arguments: &[Bytes]) -> bool {
+    let mut trim = Trim::default();
+    trim.parse_for_add(&arguments[1..]).is_ok() && trim.policy.is_some()
 }
 
 pub(super) fn xadd(cx: &mut Context, arguments: &Arguments) -> Result<Value, Stop> {
     let mut trim = Trim::default();
-    let mut may_create = true;
-    let mut words = trim.parse(&arguments.words[1..])?;
-    while words.first().is_some_and(|word| is(word, "nomkstream")) {
-        may_create = false;
-        words = trim.parse(&words[1..])?;
-    }
+    let (words, may_create) = trim.parse_for_add(&arguments.words[1..])?;
     let id = words.first().map(|word| NewId::parse(word)).transpose()?;
     trim.check_limit()?;
     let has_pairs = words.len() >= 3 && words.len() % 2 == 1;
@@ -143,24 +214,6 @@ pub(super) fn xtrim(cx: &mut Context, arguments: &Arguments) -> Result<Value, St
     trim.check_limit()?;
     let Some(mut stream) = Stream::open(cx, &arguments.key()?)? else { return Ok(number(0)) };
     let removed = trim.apply(cx, &mut stream)?;
-    stream.save(cx)?;
-    Ok(number(removed))
-}
-
-pub(super) fn xdel(cx: &mut Context, arguments: &Arguments) -> Result<Value, Stop> {
-    let Some(mut stream) = Stream::open(cx, &arguments.key()?)? else { return Ok(number(0)) };
-    let length = stream.len();
-    gather(&arguments.words[1..], |word| {
-        let id = StreamId::argument(word)?;
-        if stream.trees.remove(cx, ENTRIES, &id.to_key())? {
-            stream.state.max_deleted_id = stream.state.max_deleted_id.max(id);
-            if id == stream.state.first_id {
-                stream.update_first_id(cx)?;
-            }
-        }
-        Ok(())
-    })?;
-    let removed = length.saturating_sub(stream.len());
     stream.save(cx)?;
     Ok(number(removed))
 }

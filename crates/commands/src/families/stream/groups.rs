@@ -7,7 +7,7 @@
 use super::{ALL_IDS, Stream, StreamId, encode, now_ms, size};
 use crate::arguments::shown;
 use crate::error_kind::THE_LIMIT_IS;
-use crate::tree::{Direction, ITEM_BYTES, Index, Item, Tree, gather};
+use crate::tree::{Batches, Direction, ITEM_BYTES, Index, Item, Tree, gather};
 use crate::{Context, Stop};
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
@@ -134,6 +134,23 @@ impl Stream {
     pub(super) fn groups(&self, cx: &mut Context) -> Result<Vec<Group>, Stop> {
         let decode = |item: Item| Ok(Group { name: item.key, ..self.decode(&item.value)? });
         self.trees.items(cx, GROUPS, 0..self.group_count())?.into_iter().map(decode).collect()
+    }
+
+    /// Unlike [`Stream::groups`], it works for any number of groups. They come without names.
+    pub(super) fn visit_groups(
+        &self,
+        cx: &mut Context,
+        mut visit: impl FnMut(&mut Context, Group) -> Result<(), Stop>,
+    ) -> Result<(), Stop> {
+        let read = |cx: &mut Context, ranks| -> Result<Vec<Group>, Stop> {
+            let items = self.trees.items(cx, GROUPS, ranks)?;
+            items.iter().map(|item| self.decode(&item.value)).collect()
+        };
+        let mut batches = Batches::new(0..self.group_count(), Direction::Forward);
+        while let Some(groups) = batches.next(cx, read)? {
+            gather(groups, |group| visit(cx, group))?;
+        }
+        Ok(())
     }
 
     pub(super) fn create_group(

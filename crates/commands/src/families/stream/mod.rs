@@ -4,6 +4,7 @@
 //! `groups`). Its [`State`] is in the head. So each part may be larger than memory, and each count
 //! is a difference of two ranks. docs/internals/formats.md has the bytes.
 
+mod delete;
 mod edit;
 mod group_admin;
 mod groups;
@@ -12,6 +13,7 @@ mod info;
 mod lag;
 mod pending;
 mod read;
+mod references;
 mod restore;
 mod table;
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! The rows of the stream commands.
 
-use super::{StreamRead, edit, group_admin, info, pending, read, restore};
+use super::{StreamRead, delete, edit, group_admin, info, pending, read, restore};
 use crate::blocking::{Awaited, Timeout, Wait};
 use crate::events::EventRule;
 use crate::table::describe::help;
@@ -13,12 +13,20 @@ const SECOND: Keys = Keys::range(2, 2, 1);
 commands! {
     "stream" {
         "xadd", -5, ONE, [WRITE, DENY_OOM, FAST],
-            "key [NOMKSTREAM] [MAXLEN|MINID [=|~] threshold [LIMIT count]] *|id field value...",
-            "Appends an entry", Run(edit::xadd);
-        "xtrim", -4, ONE, [WRITE, REMOVE], "key MAXLEN|MINID [=|~] threshold [LIMIT count]",
-            "Removes the oldest entries", Run(edit::xtrim);
+            "key [NOMKSTREAM] [KEEPREF|DELREF|ACKED] [MAXLEN|MINID [=|~] threshold [LIMIT count]] \
+             *|id field value...",
+            "Appends an entry", Run(edit::xadd),
+            has_redis_8_option: edit::has_policy;
+        "xtrim", -4, ONE, [WRITE, REMOVE],
+            "key MAXLEN|MINID [=|~] threshold [LIMIT count] [KEEPREF|DELREF|ACKED]",
+            "Removes the oldest entries", Run(edit::xtrim),
+            has_redis_8_option: edit::has_policy;
         "xdel", -3, ONE, [WRITE, FAST, REMOVE], "key id...",
-            "Removes entries", Run(edit::xdel);
+            "Removes entries", Run(delete::xdel);
+        "xdelex", -5, ONE, [WRITE, FAST, REMOVE, REDIS_8],
+            "key [KEEPREF|DELREF|ACKED] IDS count id...",
+            "Removes entries with regard to the groups", Run(delete::xdelex),
+            event: EventRule::Silent;
         "xsetid", -3, ONE, [WRITE, DENY_OOM, FAST], "key id [ENTRIESADDED count] [MAXDELETEDID id]",
             "Sets the last id", Run(edit::xsetid);
         "xlen", 2, ONE, [READ_ONLY, FAST], "key",
@@ -40,6 +48,10 @@ commands! {
             event: EventRule::Silent;
         "xack", -4, ONE, [WRITE, FAST, REMOVE], "key group id...",
             "Acknowledges pending entries", Run(pending::xack),
+            event: EventRule::Silent;
+        "xackdel", -6, ONE, [WRITE, FAST, REMOVE, REDIS_8],
+            "key group [KEEPREF|DELREF|ACKED] IDS count id...",
+            "Acknowledges pending entries, and removes them", Run(delete::xackdel),
             event: EventRule::Silent;
         "xpending", -3, ONE, [READ_ONLY],
             "key group [[IDLE milliseconds] start end count [consumer]]",

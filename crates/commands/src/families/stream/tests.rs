@@ -16,7 +16,8 @@ fn random_command(step: u64, rng: &mut Rng) -> String {
     let id = step.saturating_sub(rng.below(30));
     let group = format!("g{}", rng.below(3));
     let consumer = format!("{group} c{}", rng.below(3));
-    match rng.below(40) {
+    let policy = ["KEEPREF", "DELREF", "ACKED"][step as usize % 3];
+    match rng.below(43) {
         0..3 => format!("XGROUP CREATE s {group} 0 MKSTREAM"),
         3 => format!("XGROUP DELCONSUMER s {consumer}"),
         4 => format!("XGROUP SETID s {group} {id}"),
@@ -28,6 +29,9 @@ fn random_command(step: u64, rng: &mut Rng) -> String {
         14..16 => format!("XAUTOCLAIM s {consumer} 20 {id} COUNT 3"),
         16..18 => format!("XREADGROUP GROUP {consumer} STREAMS s {id}"),
         18..26 => format!("XREADGROUP GROUP {consumer} COUNT 4 STREAMS s >"),
+        26 => format!("XTRIM s MAXLEN {} {policy}", rng.below(50)),
+        27 => format!("XDELEX s {policy} IDS 2 {id} {}", id + 1),
+        28 => format!("XACKDEL s {group} {policy} IDS 2 {id} {}", id + 1),
         _ => format!("XADD s {step} f v{}", "v".repeat(rng.below(300) as usize)),
     }
 }
@@ -172,4 +176,53 @@ fn short_stream_stays_near_its_approximate_cap() {
         store.run("XADD s MAXLEN ~ 20 * f v");
         assert_eq!(store.run("XLEN s"), number(added.min(20 + added % 10)));
     }
+}
+
+/// A stream with the ids 1 to `length`.
+fn add_entries(store: &mut MemoryStore, length: u64) {
+    let ids = Vec::from_iter(1..=length);
+    for ids in ids.chunks(500) {
+        let items: String = ids.iter().map(|id| format!(" ENTRY {id} 1 f v")).collect();
+        store.run(&format!("XRESTORE s{items}"));
+    }
+    assert_eq!(store.run("XLEN s"), number(length));
+}
+
+#[test]
+fn policies_work_with_more_groups_than_fit_into_memory() {
+    let mut store = MemoryStore::default();
+    add_entries(&mut store, 5);
+    let name = |group: u64| format!("{group:0>1000}");
+    for first in (0..1000).step_by(50) {
+        let items: String =
+            (first..first + 50).map(|at| format!(" GROUP {} 5 5", name(at))).collect();
+        store.run(&format!("XRESTORE s{items}"));
+    }
+    store.run(&format!("XCLAIM s {} c 0 1 2 FORCE", name(999)));
+    store.run(&format!("XGROUP SETID s {} 4", name(500)));
+    store.limits.memory_bytes_max = 512 << 10;
+    assert!(matches!(store.run("XINFO GROUPS s"), Value::Error(_)));
+    let replies = |numbers: &[u64]| Value::Array(numbers.iter().copied().map(number).collect());
+    assert_eq!(store.run("XDELEX s ACKED IDS 3 1 3 5"), replies(&[2, 1, 2]));
+    assert_eq!(store.run("XTRIM s MAXLEN 0 ACKED"), number(1));
+    assert_eq!(store.run("XDELEX s DELREF IDS 1 2"), replies(&[1]));
+    assert_eq!(store.run("XTRIM s MAXLEN 1 DELREF"), number(1));
+    assert_eq!(store.run(&format!("XACK s {} 1 2", name(999))), number(0));
+}
+
+#[test]
+fn approximate_trim_ends_after_many_pending_entries() {
+    let mut store = MemoryStore::default();
+    add_entries(&mut store, 11_600);
+    store.run("XGROUP CREATE s g 0");
+    store.run("XREADGROUP GROUP g c COUNT 11500 STREAMS s >");
+    store.run("XGROUP SETID s g $");
+    store.run("XACK s g 20 9000");
+    store.limits.memory_bytes_max = 2 << 20;
+    assert_eq!(store.run("XTRIM s MAXLEN ~ 0 LIMIT 1 ACKED"), number(1));
+    assert_eq!(store.run("XTRIM s MAXLEN ~ 0 ACKED"), number(1));
+    assert_eq!(store.run("XTRIM s MAXLEN 0 ACKED"), number(100));
+    let refusal = store.run("XTRIM s MAXLEN 0 DELREF");
+    assert!(matches!(&refusal, Value::Error(text) if text.contains("limit")), "{refusal:?}");
+    assert_eq!(store.run("XTRIM s MAXLEN ~ 0 LIMIT 100 DELREF"), number(100));
 }

@@ -52,7 +52,7 @@ impl Events {
         let causes = commands.iter().filter(|words| words.iter().any(|word| word == key));
         let causes: Vec<_> = causes.map(|words| format!("{:.100}", words.join(" "))).collect();
         bail!(
-            "{channel:?}\n  Flotilla: {:?}\n  Valkey:   {:?}\n  after {causes:?}",
+            "{channel:?}\n  Flotilla: {:?}\n  expected: {:?}\n  after {causes:?}",
             ours.get(channel),
             theirs.get(channel)
         )

@@ -38,6 +38,12 @@ impl Grammar {
         Grammar { rules }
     }
 
+    /// Adds the rules of `text`. They replace those with the same names.
+    pub(super) fn amended(mut self, text: &'static str) -> Grammar {
+        self.rules.extend(Grammar::parse(text).rules);
+        self
+    }
+
     pub(super) fn expand(&self, rule: &str, source: &mut Source) -> Vec<String> {
         let choices = self.rules.get(rule).unwrap_or_else(|| panic!("there is no rule {rule}"));
         self.choose(choices, source)

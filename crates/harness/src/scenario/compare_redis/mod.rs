@@ -1,7 +1,7 @@
-//! Sends the same random pipelines to Flotilla and to `valkey-server`, and compares the replies.
+//! Sends the same random pipelines to Flotilla and to another server, and compares the replies.
 //!
-//! `commands.txt` describes the commands of all families. A test checks it against the table of
-//! commands.
+//! `commands.txt` describes the commands of all families, and `redis_8.txt` those that Valkey
+//! lacks. A test checks both against the table of commands.
 
 mod events;
 mod grammar;
@@ -27,6 +27,17 @@ use std::time::{Duration, Instant};
 const ROUNDS_PER_START: usize = 100;
 const REPLY_TIME_MAX: Duration = Duration::from_secs(60);
 
+/// The server whose replies are the right ones.
+pub struct Original {
+    program: &'static str,
+    pipelines: fn(u64) -> Pipelines,
+}
+
+pub const VALKEY: Original = Original { program: "valkey-server", pipelines: Pipelines::new };
+/// Other runs use the `redis-server` of the system, which is older.
+pub const REDIS_8: Original =
+    Original { program: "redis-server-8.8", pipelines: Pipelines::of_redis_8 };
+
 /// With keyspace events, some commands take another path, so the replies are compared again.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Scope {
@@ -34,32 +45,37 @@ enum Scope {
     Events,
 }
 
-pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()> {
+pub async fn run(
+    original: Original,
+    context: &RunContext,
+    report: &mut Report,
+) -> anyhow::Result<()> {
     let specs = redis_specs(&context.directory, context.options.nodes)?;
     let mut cluster = Cluster::start(&context.binary, specs).await?;
     let ours = cluster.spec(0).resp.context("no listener")?;
     let theirs = free_addresses(1, None)?[0];
-    let mut command = std::process::Command::new("valkey-server");
+    let mut command = std::process::Command::new(original.program);
     command.args(["--bind", "127.0.0.1", "--port", &theirs.port().to_string(), "--save", ""]);
     // Blocking commands time out promptly, and `SORT` compares bytes.
     command.args(["--hz", "500"]).env("LC_ALL", "C");
-    let mut valkey = spawn_bound(command.current_dir(&context.directory).stdout(Stdio::null()))
-        .context("starting valkey-server")?;
-    report.case("replies", compare(ours, theirs, Scope::Replies, context).await);
-    report.case("events", compare(ours, theirs, Scope::Events, context).await);
-    valkey.kill()?;
-    valkey.wait()?;
+    let mut server = spawn_bound(command.current_dir(&context.directory).stdout(Stdio::null()))
+        .with_context(|| format!("starting {}", original.program))?;
+    report.case("replies", compare(&original, ours, theirs, Scope::Replies, context).await);
+    report.case("events", compare(&original, ours, theirs, Scope::Events, context).await);
+    server.kill()?;
+    server.wait()?;
     report.add_faults(cluster.stop());
     Ok(())
 }
 
 async fn compare(
+    original: &Original,
     ours: SocketAddr,
     theirs: SocketAddr,
     scope: Scope,
     context: &RunContext,
 ) -> anyhow::Result<String> {
-    wait_for("valkey-server", START_TIME_MAX, async || Connection::open(theirs).await.is_ok())
+    wait_for(original.program, START_TIME_MAX, async || Connection::open(theirs).await.is_ok())
         .await?;
     let mut events = match scope {
         Scope::Replies => None,
@@ -68,7 +84,7 @@ async fn compare(
     let mut ours = Connection::open(ours).await?;
     let mut theirs = Connection::open(theirs).await?;
     let seed = context.options.seed;
-    let mut pipelines = Pipelines::new(seed);
+    let mut pipelines = (original.pipelines)(seed);
     let mut judge = Judge::default();
     let mut count = 0;
     let mut errors = 0;
@@ -82,7 +98,7 @@ async fn compare(
         // One at a time, because Valkey 9.1.0 can stall in long pipelines with blocking commands.
         let mut their_replies = Vec::new();
         for command in commands.chunks(1) {
-            their_replies.extend(exchange(&mut theirs, command).await.context("Valkey")?);
+            their_replies.extend(exchange(&mut theirs, command).await.context(original.program)?);
         }
         judge.tolerance_ms = judge.tolerance_ms.max(500 + 2 * began.elapsed().as_millis() as u64);
         for (at, (ours, theirs)) in our_replies.iter().zip(&their_replies).enumerate() {
@@ -135,18 +151,19 @@ mod tests {
     use flotilla_commands::{Command, Flags};
     use std::collections::BTreeSet;
 
-    /// Their replies describe the storage or are random, or Valkey lacks them.
+    /// Their replies describe the storage or are random, or both servers lack them.
     const SKIPPED: &[&str] =
         &["object", "memory", "randomkey", "xrestore", "hpurge", "json.", "ft."];
 
     #[test]
     fn rules_cover_all_commands_on_data() {
-        let mut pipelines = Pipelines::new(1);
         let mut sent = BTreeSet::new();
-        let start = pipelines.expand("start-over");
-        for words in (0..2000).flat_map(|_| pipelines.choose()).chain(start) {
-            sent.insert(words[0].clone());
-            sent.extend(words.get(..2).map(|names| names.join("|")));
+        for mut pipelines in [Pipelines::new(1), Pipelines::of_redis_8(1)] {
+            let start = pipelines.expand("start-over");
+            for words in (0..2000).flat_map(|_| pipelines.choose()).chain(start) {
+                sent.insert(words[0].clone());
+                sent.extend(words.get(..2).map(|names| names.join("|")));
+            }
         }
         let missing: Vec<&str> = Command::all()
             .filter(|command| command.is_read_only() || command.has(Flags::WRITE))

@@ -24,6 +24,12 @@ impl Pipelines {
         Pipelines { grammar: Grammar::parse(include_str!("commands.txt")), source }
     }
 
+    /// Mostly the commands and options that come from Redis 8.
+    pub(super) fn of_redis_8(seed: u64) -> Pipelines {
+        let Pipelines { grammar, source } = Pipelines::new(seed);
+        Pipelines { grammar: grammar.amended(include_str!("redis_8.txt")), source }
+    }
+
     /// Most commands of a pipeline are of one family, so that they meet each other's effects.
     pub(super) fn choose(&mut self) -> Vec<Words> {
         let mut family = self.choose_family();

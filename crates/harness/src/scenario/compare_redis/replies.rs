@@ -28,8 +28,8 @@ enum Rule {
     PendingList,
     /// Libraries and their functions have no order.
     Libraries,
-    /// In RESP3, a coordinate may have other digits for the same number.
-    Coordinates,
+    /// In RESP3, a double may have other digits for the same number.
+    Doubles,
 }
 
 impl Rule {
@@ -54,9 +54,9 @@ impl Rule {
             "function" if has("list") => Rule::Libraries,
             "xinfo" => Rule::StreamInfo,
             "xpending" => Rule::PendingList,
-            "geopos" => Rule::Coordinates,
+            "geopos" | "increx" => Rule::Doubles,
             _ if is_search && has("any") => Rule::Shape,
-            _ if is_search && (has("asc") || has("desc") || has("count")) => Rule::Coordinates,
+            _ if is_search && (has("asc") || has("desc") || has("count")) => Rule::Doubles,
             _ if is_search => Rule::Unordered { width: 1 },
             _ => Rule::Exact,
         }

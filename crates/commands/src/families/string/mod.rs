@@ -1,25 +1,32 @@
 //! The commands that read and write values.
 
+mod comparison;
+mod increx;
+mod msetex;
+
 use super::expiry::Unit::{Millis, Seconds};
 use super::expiry::{Unit, persist, set_deadline};
 use crate::Parsed::SetIfAbsent;
 use crate::arguments::{Arguments, ParseResult, integer, is, plan, syntax_error};
 use crate::events::EventRule;
 use crate::plan::refusal_reply;
-use crate::table::{ALL, ONE, PAIRS, commands};
+use crate::table::{ALL, NONE, ONE, PAIRS, commands};
 use crate::{Context, Parsed, Shape, Stop};
 use bytes::Bytes;
+use comparison::Comparison;
 use flotilla_api::redis::Value;
 use flotilla_types::Operation::{Get, Head, Write};
-use flotilla_types::{Change, Condition, Edit, Feature, Key, Mutation, Operation, WriteRefusal};
+use flotilla_types::{Change, Condition, Edit, Key, Mutation, Operation, Ttl, WriteRefusal};
 
 commands! {
     "string" {
         "get", 2, ONE, [READ_ONLY, FAST], "key",
             "Returns the value", Parse(|a| a.each(Get, Shape::Value));
         "set", -3, ONE, [WRITE, DENY_OOM, COMPARES],
-            "key value [NX|XX|IFEQ old] [GET] [EX|PX|EXAT|PXAT time|KEEPTTL]",
-            "Sets the value", Both(set, set_in_call);
+            "key value [NX|XX|IFEQ old|IFNE old|IFDEQ digest|IFDNE digest] [GET] \
+             [EX|PX|EXAT|PXAT time|KEEPTTL]",
+            "Sets the value", Both(set, set_in_call),
+            has_redis_8_option: has_newer_comparison;
         "setnx", 3, ONE, [WRITE, DENY_OOM, FAST], "key value",
             "Sets the value if the key is absent", Parse(setnx);
         "setex", 4, ONE, [WRITE, DENY_OOM], "key seconds value",
@@ -32,8 +39,14 @@ commands! {
             "Deletes the key and returns its value",
             Parse(|a| get_then(delete(a.key()?)));
         "delifeq", 3, ONE, [WRITE, FAST, COMPARES, DELETES], "key value",
-            "Deletes the key if it has this value", Run(delete_if_equal),
+            "Deletes the key if it has this value", Run(comparison::delifeq),
             event: EventRule::Generic("del");
+        "delex", -2, ONE, [WRITE, FAST, DELETES, REDIS_8],
+            "key [IFEQ value|IFNE value|IFDEQ digest|IFDNE digest]",
+            "Deletes the key if its value meets the condition", Run(comparison::delex),
+            event: EventRule::Generic("del");
+        "digest", 2, ONE, [READ_ONLY, FAST, READS_PART, REDIS_8], "key",
+            "Returns the XXH3 hash of the value", Run(comparison::digest);
         "getex", -2, ONE, [WRITE, FAST], "key [EX|PX|EXAT|PXAT time|PERSIST]",
             "Returns the value and changes the time to live", Parse(getex);
         "mget", -2, ALL, [READ_ONLY, FAST], "key...",
@@ -42,6 +55,10 @@ commands! {
             "Sets several values atomically", Parse(|a| plan(puts(a)?, Shape::Stored));
         "msetnx", -3, PAIRS, [WRITE, DENY_OOM], "key value...",
             "Sets several values if all keys are absent", Parse(|a| puts(a).map(SetIfAbsent));
+        "msetex", -4, NONE.and_found(msetex::keys), [WRITE, DENY_OOM, REDIS_8],
+            "numkeys key value... [NX|XX] [EX|PX|EXAT|PXAT time|KEEPTTL]",
+            "Sets several values and their time to live atomically",
+            Both(msetex::parse, msetex::run);
         "strlen", 2, ONE, [READ_ONLY, FAST], "key",
             "Returns the length of the value", Parse(|a| a.each(Head, Shape::Length));
         "append", 3, ONE, [WRITE, DENY_OOM, FAST], "key value",
@@ -62,15 +79,19 @@ commands! {
             "Subtracts an integer", Parse(|a| increment(a, -1));
         "incrbyfloat", 3, ONE, [WRITE, DENY_OOM, FAST], "key number",
             "Adds a floating-point number", Parse(add_float);
+        "increx", -2, ONE, [WRITE, DENY_OOM, FAST, REDIS_8],
+            "key [BYINT amount|BYFLOAT number] [LBOUND lowest] [UBOUND highest] [SATURATE] \
+             [EX|PX|EXAT|PXAT time|PERSIST] [ENX]",
+            "Adds a number within bounds, and changes the time to live", Run(increx::increx);
     }
 }
 
-/// The options of `SET` and `GETEX`.
+/// The options of `SET`, `MSETEX` and `GETEX`.
 #[derive(Default)]
 struct Options<'a> {
     condition: Condition,
-    /// The value after `IFEQ`.
-    expected: Option<&'a Bytes>,
+    /// With the value or digest after its option.
+    comparison: Option<(Comparison, &'a Bytes)>,
     returns_old: bool,
     /// `KEEPTTL` or `PERSIST`.
     has_ttl_flag: bool,
@@ -96,17 +117,33 @@ impl<'a> Options<'a> {
                 _ if is(word, "xx") && options.condition != Condition::IF_ABSENT => {
                     options.condition = Condition::IF_PRESENT
                 }
-                _ if is(word, "ifeq") && options.expected.is_none() => {
-                    options.expected = Some(words.next().ok_or_else(syntax_error)?);
-                }
                 _ if is(word, "get") => options.returns_old = true,
+                _ if let Some(comparison) = Comparison::of_option(word)
+                    && options.comparison.is_none_or(|(earlier, _)| earlier == comparison) =>
+                {
+                    options.comparison = Some((comparison, words.next().ok_or_else(syntax_error)?));
+                }
                 _ => return Err(syntax_error()),
             }
         }
-        if options.expected.is_some() && !options.condition.is_always() {
+        if options.comparison.is_some() && !options.condition.is_always() {
             return Err(syntax_error());
         }
         Ok(options)
+    }
+
+    #[inline]
+    fn ttl(&self, arguments: &Arguments) -> Result<Option<Ttl>, Value> {
+        self.ttl.map(|(unit, word)| arguments.ttl(word, unit, 1)).transpose()
+    }
+
+    #[inline]
+    fn change(&self, value: Bytes, ttl: Option<Ttl>) -> Change {
+        if self.has_ttl_flag {
+            Change::Edit(Box::new(Edit::Replace(value)))
+        } else {
+            Change::Put { value, ttl }
+        }
     }
 }
 
@@ -119,20 +156,16 @@ fn get_then(mut write: Operation) -> ParseResult {
 }
 
 fn put(arguments: &Arguments, value: &Bytes, options: Options, shape: Shape) -> ParseResult {
-    let ttl = options.ttl.map(|(unit, word)| arguments.ttl(word, unit, 1)).transpose()?;
+    let ttl = options.ttl(arguments)?;
     let (key, value) = (arguments.key()?, arguments.value(value)?);
-    let change = if options.has_ttl_flag {
-        Change::Edit(Box::new(Edit::Replace(value)))
-    } else {
-        Change::Put { value, ttl }
-    };
+    let change = options.change(value, ttl);
     let write = Write(Mutation { condition: options.condition, ..Mutation::new(key, change) });
     if options.returns_old { get_then(write) } else { plan(vec![write], shape) }
 }
 
 fn set(arguments: &Arguments) -> ParseResult {
     let options = Options::parse(&arguments.words[2..], "keepttl")?;
-    if options.expected.is_some() {
+    if options.comparison.is_some() {
         // The condition of a mutation compares only versions.
         return Ok(Parsed::NeedsExecutor);
     }
@@ -141,36 +174,22 @@ fn set(arguments: &Arguments) -> ParseResult {
 
 fn set_in_call(cx: &mut Context, arguments: &Arguments) -> Result<Value, Stop> {
     let options = Options::parse(&arguments.words[2..], "keepttl")?;
-    let Options { expected, returns_old, .. } = options;
+    let Options { comparison, returns_old, .. } = options;
     let Parsed::Keys(plan) = put(arguments, &arguments.words[1], options, Shape::Stored)? else {
         unreachable!("a put is a plan")
     };
-    if let Some(expected) = expected {
-        match compared_value(cx, &arguments.key()?)? {
-            Some(old) if old == expected => {}
-            Some(old) if returns_old => return Ok(Value::Bulk(old)),
-            _ => return Ok(Value::Null),
+    if let Some((comparison, operand)) = comparison {
+        let old = cx.string(&arguments.key()?)?;
+        if !comparison.holds(cx, old.as_deref(), operand)? {
+            return Ok(old.filter(|_| returns_old).map_or(Value::Null, Value::Bulk));
         }
     }
     cx.run_plan(plan)
 }
 
-fn delete_if_equal(cx: &mut Context, arguments: &Arguments) -> Result<Value, Stop> {
-    let key = arguments.key()?;
-    let is_equal = compared_value(cx, &key)?.is_some_and(|value| value == arguments.words[1]);
-    if is_equal {
-        cx.delete(&key)?;
-    }
-    Ok(Value::Integer(is_equal.into()))
-}
-
-/// A script must not work or fail by the release of its key's leader. Outside of scripts, the
-/// client's node has checked that.
-fn compared_value(cx: &mut Context, key: &Key) -> Result<Option<Bytes>, Stop> {
-    if cx.is_nested() && !cx.allows(Feature::Functions) {
-        return Err(Stop::error(Feature::Functions.refusal("this command")));
-    }
-    cx.string(key)
+fn has_newer_comparison(arguments: &[Bytes]) -> bool {
+    let options = Options::parse(&arguments[2..], "keepttl").unwrap_or_default();
+    options.comparison.is_some_and(|(comparison, _)| comparison != Comparison::Equal)
 }
 
 fn setnx(arguments: &Arguments) -> ParseResult {
@@ -202,7 +221,7 @@ fn getset(arguments: &Arguments) -> ParseResult {
 
 fn getex(arguments: &Arguments) -> ParseResult {
     let options = Options::parse(&arguments.words[1..], "persist")?;
-    if options.returns_old || options.expected.is_some() || !options.condition.is_always() {
+    if options.returns_old || options.comparison.is_some() || !options.condition.is_always() {
         return Err(syntax_error());
     }
     let key = arguments.key()?;
