@@ -38,12 +38,18 @@ impl Events {
         if commands.iter().flatten().any(|word| word.starts_with("flush") || word == "fail") {
             return self.restart().await;
         }
-        let theirs = self.theirs.read_sent().await?;
+        let mut theirs = self.theirs.read_sent().await?;
         // For a deadline in the past, Flotilla has the events of Redis 7.4, such as `del`.
         if theirs.values().flatten().any(|event| event.ends_with("expired")) {
             return self.restart().await;
         }
-        let ours = self.ours.read_as_many(&theirs).await?;
+        let mut ours = self.ours.read_as_many(&theirs).await?;
+        // For `MSETEX`, Redis sends `expire` before `set`. Flotilla has the order of `SET`.
+        if commands.iter().flatten().any(|word| word == "msetex") {
+            for events in ours.values_mut().chain(theirs.values_mut()) {
+                events.sort_by_key(|event| event == "expire");
+            }
+        }
         let mut channels = ours.keys().chain(theirs.keys());
         let Some(channel) = channels.find(|name| ours.get(*name) != theirs.get(*name)) else {
             return Ok(());

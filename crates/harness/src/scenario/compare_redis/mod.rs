@@ -30,13 +30,19 @@ const REPLY_TIME_MAX: Duration = Duration::from_secs(60);
 /// The server whose replies are the right ones.
 pub struct Original {
     program: &'static str,
+    arguments: &'static [&'static str],
     pipelines: fn(u64) -> Pipelines,
 }
 
-pub const VALKEY: Original = Original { program: "valkey-server", pipelines: Pipelines::new };
+pub const VALKEY: Original =
+    Original { program: "valkey-server", arguments: &[], pipelines: Pipelines::new };
 /// Other runs use the `redis-server` of the system, which is older.
-pub const REDIS_8: Original =
-    Original { program: "redis-server-8.8", pipelines: Pipelines::of_redis_8 };
+pub const REDIS_8: Original = Original {
+    program: "redis-server-8.8",
+    // Each stream has one node, because a trim with `ACKED` can stop at the end of a node.
+    arguments: &["--stream-node-max-entries", "0", "--stream-node-max-bytes", "0"],
+    pipelines: Pipelines::of_redis_8,
+};
 
 /// With keyspace events, some commands take another path, so the replies are compared again.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -58,6 +64,7 @@ pub async fn run(
     command.args(["--bind", "127.0.0.1", "--port", &theirs.port().to_string(), "--save", ""]);
     // Blocking commands time out promptly, and `SORT` compares bytes.
     command.args(["--hz", "500"]).env("LC_ALL", "C");
+    command.args(original.arguments);
     let mut server = spawn_bound(command.current_dir(&context.directory).stdout(Stdio::null()))
         .with_context(|| format!("starting {}", original.program))?;
     report.case("replies", compare(&original, ours, theirs, Scope::Replies, context).await);

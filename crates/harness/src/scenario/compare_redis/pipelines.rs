@@ -16,18 +16,23 @@ pub(super) const WRAPPERS: &[&str] = &[
 pub(crate) struct Pipelines {
     grammar: Grammar,
     source: Source,
+    /// The end of [`WRAPPERS`], or all of them.
+    wrappers: &'static [&'static str],
 }
 
 impl Pipelines {
     pub(crate) fn new(seed: u64) -> Pipelines {
         let source = Source { rng: Rng::new(seed), counter: 0 };
-        Pipelines { grammar: Grammar::parse(include_str!("commands.txt")), source }
+        let grammar = Grammar::parse(include_str!("commands.txt"));
+        Pipelines { grammar, source, wrappers: WRAPPERS }
     }
 
     /// Mostly the commands and options that come from Redis 8.
     pub(super) fn of_redis_8(seed: u64) -> Pipelines {
-        let Pipelines { grammar, source } = Pipelines::new(seed);
-        Pipelines { grammar: grammar.amended(include_str!("redis_8.txt")), source }
+        let Pipelines { grammar, source, .. } = Pipelines::new(seed);
+        let grammar = grammar.amended(include_str!("redis_8.txt"));
+        // Unlike Valkey and Flotilla, Redis adds the script's SHA-1 to the error of `redis.call`.
+        Pipelines { grammar, source, wrappers: &WRAPPERS[1..] }
     }
 
     /// Most commands of a pipeline are of one family, so that they meet each other's effects.
@@ -108,7 +113,7 @@ impl Pipelines {
             3..9 if !matches!(family, "script" | "function") => {
                 // A map loses its order in a Lua table.
                 let has_map = words[0] == "lcs" || words[0].starts_with("xread");
-                let wrappers = if has_map { &WRAPPERS[..2] } else { WRAPPERS };
+                let wrappers = &self.wrappers[..self.wrappers.len() - usize::from(has_map)];
                 let script = rng.pick(wrappers).expect("there are wrappers");
                 words.splice(..0, ["eval", script, "0"].map(str::to_owned));
             }
