@@ -15,6 +15,7 @@ mod figures;
 mod health_checks;
 mod info;
 mod many_keys;
+mod newer_commands;
 mod operator;
 mod pipelines;
 mod pubsub;
