@@ -28,11 +28,9 @@ impl Site {
     fn start(flags: &str) -> Site {
         let mut machines = Machines::create(3);
         let address = machines.networks.address(0).to_string();
-        let line = format!(
-            "{} --resp-addr 10.0.0.1:6380 --sentinel-addr 10.0.0.1:26379 {flags}",
-            readme_commands("Three machines")[0].replace("sudo ", "")
-        );
-        let line = line.replace("10.0.0.1", &address);
+        // The tests cover both values of that flag.
+        let first = readme_commands("Three machines")[0].replace("--resp-cluster=false", flags);
+        let line = first.replace("sudo ", "").replace("10.0.0.1", &address);
         let printed = machines.start(0, &line, "--join");
         let next = printed.lines().find_map(|line| line.strip_prefix("  ")).expect("a command");
         let mut site = Site { machines, lines: vec![line] };
