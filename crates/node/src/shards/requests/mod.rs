@@ -277,7 +277,8 @@ impl Shards {
         let may_wait = replica.leader.as_ref().is_none_or(|leader| leader.expiry.expects_time(cx));
         if !may_wait && request.needs_time() && cx.agreed_time() == Timestamp(0) {
             let detail = "the shard's leader has not learned the time since its start, or since \
-                          its clock has leapt: start the nodes that are down, or correct the clocks";
+                          its clock has leapt: start the nodes that are down, or correct the \
+                          clocks";
             return Some(Failure::not_applied(FailureReason::NoQuorum, detail));
         }
         if self.is_store_stuck(cx) {
