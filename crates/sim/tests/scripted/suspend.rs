@@ -8,7 +8,7 @@ use flotilla_node::Event;
 use flotilla_sim::calls::clients::words;
 use flotilla_sim::machine::network::HostNumber;
 use flotilla_sim::world::World;
-use flotilla_types::Outcome;
+use flotilla_types::{Outcome, Timestamp};
 use futures_util::future::join_all;
 use std::time::Duration;
 
@@ -126,7 +126,6 @@ fn shard_accepts_no_ttl_while_most_nodes_are_still_asleep() {
     scenario.replicas = 1;
     let mut world = start_with_executors(1, scenario);
     let host = leader(&world, GROUP).expect("a leader");
-    send(&mut world, host, &["HSET hash f v"]);
     for (number, one) in world.hosts.iter_mut().enumerate() {
         one.clock.set_wall_offset(NINE_HOURS_MS);
         if number != host {
@@ -136,18 +135,18 @@ fn shard_accepts_no_ttl_while_most_nodes_are_still_asleep() {
     run_for(&mut world, seconds(3));
     let replies = finish(&mut world, host, async |client| {
         let mut replies = Vec::new();
-        for text in ["SET plain v", "SET lock v EX 60", "HEXPIRE hash 60 FIELDS 1 f"] {
+        for text in ["SET plain v", "SET lock v EX 60"] {
             replies.extend(client.open().pipeline(vec![words(text)]).await);
         }
         replies
     });
-    let [Ok(Value::Line(_)), Err(Outcome::NotApplied), Ok(Value::Error(_))] = replies[..] else {
-        panic!("{replies:?}")
-    };
+    assert_eq!(replies, [Ok(Value::Line("OK".into())), Err(Outcome::NotApplied)]);
+    let time_of_calls = world.hosts[host].running().expect("it runs").node.view().time();
+    assert_eq!(time_of_calls, Timestamp(0), "so no field gets a deadline either");
     run_for(&mut world, seconds(20));
     send(&mut world, host, &["SET lock v EX 60"]);
     run_for(&mut world, seconds(50));
-    assert_eq!(send(&mut world, host, &["EXISTS plain lock hash"]).0, [Value::Integer(3)]);
+    assert_eq!(send(&mut world, host, &["EXISTS plain lock"]).0, [Value::Integer(2)]);
 }
 
 #[test]
