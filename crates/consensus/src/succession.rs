@@ -27,6 +27,8 @@ pub(crate) enum Pace {
 pub(crate) struct Succession {
     rivals: Rivals,
     plan: Option<Plan>,
+    /// For so long, it leaves the election to a rival, even if its own timeout is over.
+    yielding_ticks: usize,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -86,6 +88,10 @@ impl Group {
 
     /// One tick of a replica that does not lead. Returns whether it should campaign.
     pub(crate) fn tick_succession(&mut self, pace: Pace) -> bool {
+        if self.succession.yielding_ticks > 0 {
+            self.succession.yielding_ticks -= 1;
+            return false;
+        }
         let round_trip = self.distance.round_trip_ticks;
         let elapsed = self.raw.raft.election_elapsed;
         let waits_for_others = pace == Pace::Patient && self.succession.rivals != Rivals::Behind;
@@ -165,6 +171,7 @@ impl Group {
             self.raw.raft.become_follower(term, INVALID_ID);
         }
         self.succession.cancel_plan();
+        self.succession.yielding_ticks = ELECTION_TICKS + 2 * self.distance.round_trip_ticks;
     }
 
     /// Called after the library has handled the message.
