@@ -20,7 +20,7 @@ const WAIT_INTERVAL_MIN: Duration = Duration::from_secs(10);
 pub(super) struct Leap {
     pub(super) at: Instant,
     step_ms: u64,
-    /// Once the time lags behind the wall clock by no more, it has taken the step.
+    /// A clock that lags behind this node's by no more has taken the step.
     lag_ms_max: u64,
     state: State,
 }
@@ -56,17 +56,22 @@ impl Leap {
     }
 
     pub(super) fn note_time(&mut self, time: Timestamp, now: Now) {
-        if now.wall.0.saturating_sub(time.0) <= self.lag_ms_max {
+        if self.is_taken_by(time, now) {
             self.state = State::Followed;
         }
     }
 
+    /// While the time has not followed, a majority of the clocks includes one that contradicts.
     pub(super) fn note_peer_clock(&mut self, wall: Timestamp, now: Now) {
         // An earlier one may have waited in a socket during the suspend.
         let is_recent = now.instant >= self.at + SILENCE_MAX;
-        if self.state == State::Open && is_recent && now.wall.is_ahead_of(wall) {
+        if self.state == State::Open && is_recent && !self.is_taken_by(wall, now) {
             self.state = State::Contradicted;
         }
+    }
+
+    fn is_taken_by(self, clock: Timestamp, now: Now) -> bool {
+        now.wall.0.saturating_sub(clock.0) <= self.lag_ms_max
     }
 
     /// A wait is never longer than the step.

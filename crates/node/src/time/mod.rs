@@ -224,6 +224,47 @@ mod tests {
         }
     }
 
+    /// Node 1 steps, and then hears `peers`, whose clocks are off by so much, for three seconds.
+    fn is_outdated_after(nodes: u64, offset_ms: i64, step_ms: i64, peers: &[i64]) -> bool {
+        let read = |ms: u64, offset_ms| Now {
+            instant: Instant::ZERO + Duration::from_millis(ms),
+            wall: Timestamp((900_000 + ms).strict_add_signed(offset_ms)),
+        };
+        let mut time = counting(1..=nodes);
+        let before = read(0, offset_ms);
+        for peer in 2..=nodes {
+            time.handle_clock(NodeId(peer), read(0, 0).wall, before);
+        }
+        time.advance(&control(), before);
+        assert!(time.look_for_leap(before, read(0, offset_ms + step_ms)));
+        for ms in (0..=3_000).step_by(200) {
+            let now = read(ms, offset_ms + step_ms);
+            for (peer, peer_offset_ms) in (2..).zip(peers) {
+                time.handle_clock(NodeId(peer), read(ms, *peer_offset_ms).wall, now);
+            }
+            time.advance(&control(), now);
+        }
+        time.is_outdated(read(3_000, 0).instant)
+    }
+
+    #[test]
+    fn no_leap_outdates_the_time_while_a_majority_answers() {
+        for offset_ms in (-2_000..=2_000).step_by(200) {
+            for step_ms in (200..=4_000).step_by(200) {
+                for peer_ms in [0, step_ms / 3, step_ms / 2, step_ms] {
+                    let is_outdated = is_outdated_after(5, offset_ms, step_ms, &[peer_ms; 2]);
+                    assert!(!is_outdated, "{offset_ms} + {step_ms}, and the peers {peer_ms}");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn slow_clock_that_has_taken_the_step_does_not_contradict_it() {
+        assert!(is_outdated_after(5, 0, 60_000, &[57_000]));
+        assert!(!is_outdated_after(5, 0, 60_000, &[0]));
+    }
+
     #[test]
     fn clock_of_a_replaced_node_does_not_count() {
         let now = Now { wall: Timestamp(5_000), ..at(0) };
