@@ -1,11 +1,12 @@
 //! Chooses the node of a command without `--endpoint`, and explains why that has failed.
 
 use crate::demo_note;
-use flotilla_api::ErrorCode;
+use flotilla_api::{ErrorCode, printable};
 use flotilla_client::{ClientError, Endpoint};
 use flotilla_server::LocalNode;
+use std::io::{self, Write};
 use std::net::{SocketAddr, TcpStream};
-use std::sync::LazyLock;
+use std::sync::{LazyLock, Once};
 use std::time::Duration;
 
 const USUAL_PORT: u16 = 7070;
@@ -27,18 +28,37 @@ pub(crate) fn default_endpoints() -> Vec<Endpoint> {
 }
 
 fn only_node() -> Option<LocalNode> {
+    if let Some(node) = LocalNode::of_named_data_directory() {
+        return Some(node);
+    }
+    match &LocalNode::in_runtime_directories()[..] {
+        [] => only_node_elsewhere(),
+        [node] => Some(node.clone()),
+        _ => None,
+    }
+}
+
+/// An open node on loopback has no file. Its commands must not move to another cluster while it
+/// runs, and not without a word while it is stopped.
+fn only_node_elsewhere() -> Option<LocalNode> {
     static IS_USUAL_PORT_OPEN: LazyLock<bool> = LazyLock::new(|| {
         TcpStream::connect_timeout(&on_loopback(USUAL_PORT), Duration::from_secs(1)).is_ok()
     });
-    let mut nodes = LocalNode::in_runtime_directories();
-    if nodes.is_empty() {
-        nodes = LocalNode::all().collect();
-        // An open node on loopback has no file. Its commands must not move to another cluster.
-        if nodes.len() == 1 && *IS_USUAL_PORT_OPEN {
-            return None;
-        }
+    static NOTICE: Once = Once::new();
+    let [node] = <[LocalNode; 1]>::try_from(Vec::from_iter(LocalNode::all())).ok()?;
+    // A listener on all addresses of IPv6 also accepts IPv4.
+    if ["127.0.0.1", "[::1]"].iter().any(|host| node.is_at(&format!("{host}:{USUAL_PORT}"))) {
+        return Some(node);
     }
-    if nodes.len() == 1 { nodes.pop() } else { None }
+    if *IS_USUAL_PORT_OPEN {
+        return None;
+    }
+    NOTICE.call_once(|| {
+        let url = printable::message(&node.url);
+        // A closed standard error must not fail the command.
+        let _ = writeln!(io::stderr(), "flotilla: using the only node of this user, at {url}");
+    });
+    Some(node)
 }
 
 fn on_loopback(port: u16) -> SocketAddr {
@@ -67,11 +87,13 @@ pub fn advice(error: &anyhow::Error) -> Option<String> {
         format!("to choose a node on this machine, pass {}", flags.join(" or "))
     } else if is_listening {
         "this user finds no local token: wait until the node has started, and run this command as \
-         the node's user; or pass --endpoint, --token and, for https://, --ca"
+         the node's user, or with its data directory in FLOTILLA_DATA_DIR; or pass --endpoint, \
+         --token and, for https://, --ca"
             .to_owned()
     } else {
         "no node runs on this machine, as far as this user can see: start it, try sudo or the \
-         node's user, run this command on another machine of the cluster, or pass --endpoint"
+         node's user, name its data directory in FLOTILLA_DATA_DIR, run this command on another \
+         machine of the cluster, or pass --endpoint"
             .to_owned()
     })
 }

@@ -25,6 +25,8 @@ fn node_guesses_its_host_but_a_member_does_not_move_to_a_guess() {
     machines.output(0, "ip address add 10.0.0.1/24 dev eth0");
     let (code, output) = machines.command(0, &create);
     assert!(code == Some(1) && output.contains(&format!("know this one at {first}:")), "{output}");
+    let (code, output) = machines.command(0, &format!("{create} --peer-addr {first}:7071"));
+    assert!(code == Some(1) && output.contains(&format!("at {first}:7070")), "{output}");
     machines.start(0, &format!("{create} --advertise-host {first}"), "has restarted");
 }
 

@@ -108,6 +108,20 @@ fn commands_keep_the_open_node_and_name_the_others() {
 
 #[test]
 #[ignore = "needs root and iproute2"]
+fn commands_name_the_node_that_they_have_found_and_prefer_a_named_directory() {
+    let mut machines = Machines::create(1);
+    machines.set_hosts("");
+    machines.start(0, &without_runtime_directory(&serve(&machines, "n1", 7072)), "n1 has created");
+    let (_, output) = machines.command(0, "flotilla cluster nodes");
+    assert!(output.contains("using the only node of this user, at https://"), "{output}");
+
+    machines.start(0, &serve(&machines, "n2", 7074), "n2 has created");
+    assert!(machines.output(0, "flotilla cluster nodes").contains("n2"));
+    assert!(machines.output(0, "env FLOTILLA_DATA_DIR=n1 flotilla cluster nodes").contains("n1"));
+}
+
+#[test]
+#[ignore = "needs root and iproute2"]
 fn refused_start_writes_no_token_and_an_unwritable_one_only_warns() {
     let mut machines = Machines::create(1);
     machines.set_hosts("");
@@ -124,4 +138,8 @@ fn refused_start_writes_no_token_and_an_unwritable_one_only_warns() {
     assert!(output.contains("restart this node with XDG_RUNTIME_DIR"), "{output}");
     let (_, output) = machines.command(0, "flotilla user create admin --timeout 1s");
     assert!(output.contains("as far as this user can see"), "{output}");
+    assert!(output.contains("FLOTILLA_DATA_DIR"), "{output}");
+
+    fs::remove_dir(data_dir.join("local-token.new")).expect("removed");
+    machines.repeat(0, "flotilla cluster nodes --timeout 1s", "n1");
 }

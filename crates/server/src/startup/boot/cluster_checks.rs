@@ -36,14 +36,16 @@ pub(super) fn check_guessed_host(
     profile: &NodeProfile,
 ) -> Result<(), ServerError> {
     let Ok(Some(control)) = identity.last_control() else { return Ok(()) };
-    match control.nodes.get(&identity.node) {
-        Some(last) if last.profile.peer != profile.peer && control.members().count() > 1 => {
-            Err(ServerError::Mismatch(format!(
-                "the other nodes know this one at {}, but this machine has no default route now: \
-                 start it when the network is up, or set --advertise-host",
-                last.profile.peer
-            )))
-        }
+    let Some(last) = control.nodes.get(&identity.node).map(|record| &record.profile) else {
+        return Ok(());
+    };
+    let mut addresses = vec![(&last.peer, &profile.peer), (&last.http, &profile.http)];
+    addresses.extend(last.resp.as_ref().zip(profile.resp.as_ref()));
+    match addresses.into_iter().find(|(known, new)| known != new) {
+        Some((known, _)) if control.members().count() > 1 => Err(ServerError::Mismatch(format!(
+            "the other nodes know this one at {known}, but this machine has no default route now: \
+             start it when the network is up, or set --advertise-host"
+        ))),
         _ => Ok(()),
     }
 }

@@ -43,6 +43,8 @@ pub(crate) struct LocalAccess {
     node: LocalNode,
     /// `None` until it is written.
     file: Option<LockedFile>,
+    /// The file that could not be written, as on a full disk. It is tried again.
+    unwritten: Option<PathBuf>,
     has_authorities: Rc<Cell<bool>>,
 }
 
@@ -68,7 +70,7 @@ impl LocalAccess {
             DirBuilder::new().recursive(true).mode(0o700).create(&directory).ok()?;
             node.write(&directory.join(places::file_name(listener))).ok()
         });
-        Ok(LocalAccess { token, node, file, has_authorities: Rc::default() })
+        Ok(LocalAccess { token, node, file, unwritten: None, has_authorities: Rc::default() })
     }
 
     /// Writes the token to the data directory, unless it is in a runtime directory.
@@ -82,15 +84,21 @@ impl LocalAccess {
             let _ = remove(&path);
             return;
         }
-        match self.node.write(&path) {
-            Ok(file) => self.file = Some(file),
-            Err(error) => tracing::warn!(
+        if let Err(error) = self.write(&path) {
+            tracing::warn!(
                 "commands on this machine need a token, because neither a runtime directory nor \
-                 {} can be written: {error}; restart this node with XDG_RUNTIME_DIR set to a \
-                 writable directory",
+                 {} can be written: {error}; correct that, or restart this node with \
+                 XDG_RUNTIME_DIR set to a writable directory",
                 path.display()
-            ),
+            );
         }
+    }
+
+    fn write(&mut self, path: &Path) -> io::Result<()> {
+        self.unwritten = Some(path.to_owned());
+        self.file = Some(self.node.write(path)?);
+        self.unwritten = None;
+        Ok(())
     }
 
     /// For the listeners, which start before [`LocalAccess::fall_back_to`].
@@ -108,19 +116,22 @@ impl LocalAccess {
     }
 
     /// Adds the certificates of the cluster's authorities. Without them, commands cannot use HTTPS.
+    /// Call this regularly.
     pub(crate) fn set_authorities(&mut self, authorities: &str) {
         self.has_authorities.set(true);
-        let Some(file) = &mut self.file else { return };
-        if self.node.authorities.as_deref() != Some(authorities) {
-            self.node.authorities = Some(authorities.to_owned());
-            match self.node.write(&file.path) {
-                Ok(written) => *file = written,
-                Err(error) => tracing::warn!(
-                    "commands on this machine cannot use HTTPS, because {} cannot be written: \
-                     {error}; correct that, and restart this node",
-                    file.path.display()
-                ),
-            }
+        let has_changed = self.node.authorities.as_deref() != Some(authorities);
+        self.node.authorities = Some(authorities.to_owned());
+        if let Some(path) = self.unwritten.clone() {
+            // The first failure was logged.
+            let _ = self.write(&path);
+        } else if has_changed
+            && let Some(path) = self.file.as_ref().map(|file| file.path.clone())
+            && let Err(error) = self.write(&path)
+        {
+            tracing::warn!(
+                "commands on this machine cannot use HTTPS until {} can be written: {error}",
+                path.display()
+            );
         }
     }
 }
@@ -139,6 +150,13 @@ impl LocalNode {
     /// The running nodes in the runtime directories of this process, the user's own first.
     pub fn in_runtime_directories() -> Vec<LocalNode> {
         places::in_runtime_directories().iter().filter_map(|file| LocalNode::read(file)).collect()
+    }
+
+    /// The running node whose data directory is `FLOTILLA_DATA_DIR`.
+    pub fn of_named_data_directory() -> Option<LocalNode> {
+        let key_file = DataDir::key_file(&places::named_data_directory()?);
+        let key_file = std::path::absolute(key_file).ok()?;
+        LocalNode::all().find(|node| node.key_file == key_file)
     }
 
     /// The running nodes on this machine that this user may use. Those outside the runtime

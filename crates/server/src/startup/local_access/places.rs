@@ -28,11 +28,15 @@ pub(super) fn in_runtime_directories() -> Vec<PathBuf> {
     runtime_directories().iter().flat_map(|directory| entries(directory)).collect()
 }
 
+pub(super) fn named_data_directory() -> Option<PathBuf> {
+    directory_in("FLOTILLA_DATA_DIR")
+}
+
 /// The file in `FLOTILLA_DATA_DIR`, and those that this user's nodes have open. One search is
 /// enough, because a node that restarts uses the same path.
 pub(super) fn elsewhere() -> &'static [PathBuf] {
     static FILES: LazyLock<Vec<PathBuf>> = LazyLock::new(|| {
-        let named = directory_in("FLOTILLA_DATA_DIR").map(|path| DataDir::local_token_file(&path));
+        let named = named_data_directory().map(|path| DataDir::local_token_file(&path));
         let processes = own_processes();
         let descriptors = processes.iter().flat_map(|process| entries(&process.join("fd")));
         named.into_iter().chain(descriptors.filter_map(token_file_of)).collect()
