@@ -296,7 +296,7 @@ fn convert_map_entry(
     draft.set(Field::Key, "key", key.clone())?;
     let is_object = json.get().starts_with('{');
     let object = is_object.then(|| serde_json::from_str::<Object<'_>>(json.get()).ok()).flatten();
-    if let Some(object) = object.filter(Object::describes_key) {
+    if let Some(object) = object.as_ref().filter(|object| object.describes_key()) {
         if options.format.is_none() || !options.json_values {
             // A dump may be a single line.
             return object
@@ -307,6 +307,12 @@ fn convert_map_entry(
             line,
             "the entry looks like a key of a dump, but becomes a string without its type and TTL: \
              remove --json-values to keep them",
+        );
+    } else if options.json_values && object.is_some_and(|object| object.resembles_dump()) {
+        warnings.add(
+            line,
+            "the entry has the types and TTLs of a dump, but becomes a string without them: to \
+             keep them, convert each key to a record with `key`, `db`, `type`, `ttl` and `value`",
         );
     }
     draft.set(Field::Value, "value", value_text(&key, json, options)?)?;

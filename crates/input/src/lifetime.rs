@@ -15,6 +15,8 @@ use flotilla_api::http::{EXPIRES_AT_MS_MAX, parse_duration, parse_exact_integer}
 /// Both are in 2001.
 const UNIX_SECONDS_MIN: f64 = 1e9;
 const UNIX_MS_MIN: f64 = 1e12;
+/// Over 300 years. A larger number is a date in digits, or has another unit.
+const PLAUSIBLE_MS_MAX: u64 = 10_000_000_000_000;
 /// It leaves room to add the present time.
 const MS_MAX: u64 = EXPIRES_AT_MS_MAX / 2;
 /// The replies of `TTL`. Python's redis-dump-load divides them by 1,000.
@@ -110,7 +112,7 @@ impl Lifetime {
         }
         if number == 0.0 {
             let warning = format!("`{name}` is 0, which is read as a key that does not expire");
-            self.assumed = Some((Expiry::Never, warning));
+            self.assumed.get_or_insert((Expiry::Never, warning));
             return Ok(());
         }
         let (unit, assumption) = match (field, options.ttl_unit) {
@@ -135,7 +137,9 @@ impl Lifetime {
         };
         let is_seconds = matches!(unit, TtlUnit::S | TtlUnit::UnixS);
         let ms = if is_seconds { number * 1_000.0 } else { number }.round() as u64;
-        ensure!(ms <= MS_MAX, "`{name}` is too large: correct it, or --ttl-unit");
+        let has_unit = matches!(field, LifetimeField::Seconds | LifetimeField::Milliseconds);
+        let ms_max = if has_unit { MS_MAX } else { PLAUSIBLE_MS_MAX };
+        ensure!(ms <= ms_max, "`{name}` is too large: correct it, or --ttl-unit");
         let expiry = match unit {
             TtlUnit::S | TtlUnit::Ms => Expiry::AfterMs(ms),
             TtlUnit::UnixS | TtlUnit::UnixMs => {

@@ -94,6 +94,20 @@ impl<'a> Object<'a> {
         self.has_type_and_value() || (self.get("value").is_some() && (has_lifetime || has_vanished))
     }
 
+    /// Whether it or one of its fields states a type of Redis beside a TTL, under any other names.
+    pub(super) fn resembles_dump(&self) -> bool {
+        let describes_key = |object: &Object<'_>| {
+            let value_type = object.get("type").map(unquoted).and_then(dump::value_type_named);
+            let is_expiry = |(name, _)| Property::named(name) == Some(Property::Expiry);
+            object.describes_key() || (value_type.is_some() && object.fields().any(is_expiry))
+        };
+        let mut inner = self.fields().filter(|(_, json)| json.get().starts_with('{'));
+        describes_key(self)
+            || inner.any(|(_, json)| {
+                serde_json::from_str(json.get()).is_ok_and(|one| describes_key(&one))
+            })
+    }
+
     pub(super) fn has(&self, is_wanted: fn(Field) -> bool, options: &InputOptions) -> bool {
         self.fields().any(|(name, _)| Field::named(name, options).is_some_and(is_wanted))
     }
@@ -313,7 +327,8 @@ pub(super) fn value_text(
     }
     if !options.json_values {
         bail!(
-            "`{}` is {}, not a string: put it in quotes, or store its JSON text with --json-values",
+            "`{}` is {}, not a string: put it in quotes, or store its JSON text with --json-values; \
+             the key is then a string, and a type or TTL inside that text has no effect",
             excerpt(name),
             kind(json)
         );

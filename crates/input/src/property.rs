@@ -19,11 +19,12 @@ pub(super) enum Property {
 impl Property {
     pub(super) fn named(name: &str) -> Option<Property> {
         Some(match String::from_iter(letters(name)).as_str() {
-            "type" | "keytype" | "datatype" | "valuetype" | "redistype" => Property::Type,
+            "type" | "kind" | "keytype" | "datatype" | "valuetype" | "redistype" => Property::Type,
             "db" | "database" | "dbindex" | "dbnum" | "dbnumber" => Property::Database,
             "namespace" | "partition" | "keyspace" | "bucket" => Property::Namespace,
             "encoding" | "base64" | "isbase64" => Property::Encoding,
             "deleted" | "isdeleted" | "deletedat" | "tombstone" => Property::Deletion,
+            "ex" | "exat" | "exp" | "px" | "pxat" => Property::Expiry,
             "lease" | "timetolive" | "lifetime" | "exptime" | "validuntil" => Property::Expiry,
             name if name.contains("expir") || name.starts_with("ttl") || name.ends_with("ttl") => {
                 Property::Expiry
@@ -77,7 +78,7 @@ impl Property {
             Property::Database => "import such records as JSON with `key`, `db` and `value`".into(),
             Property::Expiry => "convert it to ttl_seconds, ttl_ms or expires_at_ms".into(),
             Property::Namespace => format!("make it a part of the key, then {}", ignore(name)),
-            Property::Encoding => format!("move base64 to value_b64, then {}", ignore(name)),
+            Property::Encoding => format!("move any base64 to value_b64, then {}", ignore(name)),
             Property::Deletion => format!("remove the deleted records, then {}", ignore(name)),
         };
         format!("without it, {}; {next_step}", self.loss())

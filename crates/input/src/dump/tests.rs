@@ -127,6 +127,8 @@ fn unclear_lifetime_is_refused_without_advice_to_drop_it() {
         ("ttl", "900", "--ttl-unit unix-s", "before 2002"),
         ("ttl", "18446744073709551615", "--ttl-unit s", "too large"),
         ("ttl", "-5", "", "-1 for no expiry"),
+        ("ttl", "1900000000000", "--ttl-unit s", "too large"),
+        ("expiry", "20300101120000", "", "too large"),
         ("expiry", "'4.10244E+12'", "", "plain digits"),
         ("ttl", "'3.000'", "", "plain digits"),
         ("expires_at", "'2100-01-02 03:04'", "", "with its zone"),
@@ -148,6 +150,8 @@ fn time_overrides_duration_unless_the_key_is_permanent() {
         assert_record(&dump("-0.001"), flags, "0 k string v", "");
     }
     assert_record(&dump("874.5"), "--ignore-field expireat", "0 k string v +874500", "seconds");
+    let record = "{'key':'k','value':'v','ttl':900,'expires_at':0}";
+    assert_record(record, "", "0 k string v +900000", "seconds");
 }
 
 #[test]
@@ -155,6 +159,9 @@ fn field_that_is_left_out_causes_a_warning_with_the_loss() {
     for (name, value, loss) in [
         ("type", "'hash'", "become strings"),
         ("type", "'string'", ""),
+        ("kind", "'hash'", "become strings"),
+        ("kind", "'customer'", ""),
+        ("exp", "4102444800", "never expire"),
         ("ttl", "900", "never expire"),
         ("ttl", "-1", ""),
         ("expires_at_ms", "4102444800000", "never expire"),
@@ -183,6 +190,11 @@ fn input_that_is_imported_as_plain_text_causes_a_warning_with_the_loss() {
         &format!("0 k string {entry}"),
         "remove --json",
     );
+    for entry in [&*map, "{'type':'hash','ttl':900,'data':{'n':'A'}}"] {
+        let expected = format!("0 0 string {entry}");
+        let flags = "--format map --json-values";
+        assert_record(&format!("{{'0':{entry}}}"), flags, &expected, "convert each key");
+    }
     assert_record(&map, "--format map --documents", &format!("0 k json {entry}"), "without --doc");
     assert_record("key,ttl\nk,9", "--documents", "0 k json {'key':'k','ttl':'9'}", "not expire");
     assert_record("key,type,value\nk,hash,v", "", "0 k string v", "become strings");
