@@ -6,6 +6,7 @@ use flotilla_api::secret::{self, Secret};
 use flotilla_api::{Token, printable, text};
 use std::fs::File;
 use std::io::Read;
+use std::ops::Range;
 use std::path::Path;
 
 const FILE_BYTES_MAX: u64 = 1 << 20;
@@ -72,10 +73,42 @@ fn read_text(path: &Path) -> Result<String, String> {
 }
 
 pub(super) fn parse_settings(text: &str) -> Result<Settings, String> {
-    toml::from_str(text).map_err(|error| match other_format(text) {
+    let mut text = text.to_owned();
+    // Each round quotes one more number.
+    let error = loop {
+        let error = match toml::from_str(&text) {
+            Ok(settings) => return Ok(without_empty_addresses(settings)),
+            Err(error) => error,
+        };
+        // Templates write `zone = 1`, and the help recommends `replace-after = 0`.
+        let is_number = |span: &Range<usize>| text[span.clone()].parse::<u64>().is_ok();
+        let span = error.span().filter(is_number);
+        let Some(span) = span.filter(|_| error.message().ends_with("expected a string")) else {
+            break error;
+        };
+        text.insert(span.end, '"');
+        text.insert(span.start, '"');
+    };
+    Err(match other_format(&text) {
         Some(reason) => reason.to_owned(),
-        None => printable::message(&describe(&error, text)),
+        None => printable::message(&describe(&error, &text)),
     })
+}
+
+/// A template writes an empty text for a missing value.
+fn without_empty_addresses(mut settings: Settings) -> Settings {
+    for address in [
+        &mut settings.resp_addr,
+        &mut settings.sentinel_addr,
+        &mut settings.advertise_host,
+        &mut settings.advertise_http,
+        &mut settings.advertise_peer,
+        &mut settings.advertise_resp,
+        &mut settings.advertise_sentinel,
+    ] {
+        address.take_if(|text| text.is_empty());
+    }
+    settings
 }
 
 /// Recognizes files that users pass in place of the settings.

@@ -64,6 +64,16 @@ fn each_size_may_be_a_number() {
 }
 
 #[test]
+fn numbers_are_accepted_as_text_and_empty_addresses_are_not_set() {
+    let parse = file::parse_settings;
+    let expected = parse("name = '1'\nzone = '20'\nreplace-after = '0'").expect("valid settings");
+    let text = "name = 1\nzone = 20\nreplace-after = 0\nresp-addr = ''\nadvertise-host = ''";
+    assert_eq!(parse(text), Ok(expected));
+    let error = parse("name = 1\nzone = true").expect_err("a boolean");
+    assert!(error.starts_with("line 2, zone"), "{error}");
+}
+
+#[test]
 fn unknown_settings_are_refused() {
     assert!(file::parse_settings("data-dri = \"x\"").is_err());
 }
