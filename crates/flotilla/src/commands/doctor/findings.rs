@@ -272,8 +272,10 @@ fn nodes(facts: &Facts) -> Judgement {
                     .to_owned(),
             ))
         }
+        // The only node has sent the status.
         Err(error)
-            if facts.nodes.keys().any(|other| facts.is_linked(other, name) == Some(true)) =>
+            if facts.status.members().count() == 1
+                || facts.nodes.keys().any(|other| facts.is_linked(other, name) == Some(true)) =>
         {
             Some((
                 format!("{name} runs, but this machine has no access: {error}"),
