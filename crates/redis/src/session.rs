@@ -133,7 +133,8 @@ impl<'a> Session<'a> {
                     self.tools.run_client(ClientCommand::SetName(name));
                 }
                 let id = self.tools.run_client(ClientCommand::Id);
-                let role = if self.tools.is_replica() { "replica" } else { "master" };
+                let is_replica = self.tools.is_replica() || self.tools.reported_outage().is_some();
+                let role = if is_replica { "replica" } else { "master" };
                 return Ok(hello(self.protocol, id, self.service.redis_version(), role));
             }
             ConnectionCommand::Auth(credentials) => self.user.log_in(&credentials)?,
