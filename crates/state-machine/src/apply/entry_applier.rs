@@ -23,7 +23,7 @@ use std::sync::Arc;
 /// One replica, and the parts of the applier that its entries need.
 pub(crate) struct EntryApplier<'a, S> {
     pub(crate) loaded: &'a mut LoadedReplica,
-    pub(crate) store: &'a S,
+    pub(super) store: &'a S,
     pub(super) writer: &'a mut RowWriter,
     /// Empty at first.
     pub(super) overlay: &'a mut Overlay,

@@ -14,7 +14,6 @@ impl<S: StateStore> EntryApplier<'_, S> {
         if let Some(refusal) = self.refusal_of_write(mutations.iter().map(|one| &one.key), None) {
             return Ok(refusal);
         }
-        self.store.preload(&self.loaded.prefix, &mut mutations.iter().map(|one| &one.key));
         for mutation in mutations {
             self.apply_change(mutation)?;
         }

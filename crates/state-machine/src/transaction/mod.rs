@@ -123,7 +123,6 @@ impl<S: StateStore> EntryApplier<'_, S> {
         if let Some(reply) = self.early_reply(part) {
             return Ok(reply);
         }
-        self.store.preload(&self.loaded.prefix, &mut part.transaction.keys());
         if let Some(refusal) = self.refusal_of_rewrites(part, rewrite_limit)? {
             return Ok(refusal);
         }
