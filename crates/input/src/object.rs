@@ -327,8 +327,9 @@ pub(super) fn value_text(
     }
     if !options.json_values {
         bail!(
-            "`{}` is {}, not a string: put it in quotes, or store its JSON text with --json-values; \
-             the key is then a string, and a type or TTL inside that text has no effect",
+            "`{}` is {}, not a string: put it in quotes, or store its JSON text with \
+             --json-values; the key is then a string, and a type or TTL inside that text has no \
+             effect",
             excerpt(name),
             kind(json)
         );

@@ -19,9 +19,11 @@ const EVENTS: &str = "HMSET k a 1 b 2; HSETNX k a 2; HINCRBY k a 1; HDEL k c -> 
     ZADD k 1 a; ZADD k 1 a; ZINCRBY k 1 a; BZPOPMAX k 0 -> zadd zincr zpopmax del
     XADD k 1 f v; XADD k MAXLEN 1 2 f v; XGROUP CREATE k g 0 -> xadd xadd xtrim xgroup-create
     XREADGROUP GROUP g c STREAMS k >; XACK k g 2; DEL k -> xgroup-createconsumer del
-    XADD k 1 f v; XADD k 2 f v; XGROUP CREATE k g 0; XDELEX k IDS 1 1 -> xadd xadd xgroup-create xdel
+    XADD k 1 f v; XADD k 2 f v; XGROUP CREATE k g 0 -> xadd xadd xgroup-create
+    XDELEX k IDS 1 1 -> xdel
     XCLAIM k g c 0 2 FORCE; XACKDEL k g ACKED IDS 1 2; DELEX k -> xgroup-createconsumer del
-    INCREX k EX 99; INCREX k UBOUND 0; INCREX k BYFLOAT 1 PERSIST -> incrby expire incrbyfloat persist
+    INCREX k EX 99; INCREX k UBOUND 0 -> incrby expire
+    INCREX k BYFLOAT 1 PERSIST -> incrbyfloat persist
     INCREX k PXAT 1; INCREX k PXAT 1; MSETEX 1 k 1 EX 99; DELEX k IFNE 2 -> del set expire del
     SET k 1 EX 999 -> set expire
     DECR k; SET k 2 KEEPTTL; APPEND k 0; LPUSH k a; PERSIST k -> incrby set append persist

@@ -36,6 +36,7 @@ async fn expect_outage(client: &mut Client, error: &str) {
     let info = client.ask("INFO replication").await;
     assert!(info.contains(" role:slave master_link_status:down "), "{info}");
     assert!(client.ask("CLUSTER INFO").await.contains("cluster_state:fail"));
+    assert!(client.ask("HELLO 2").await.contains("replica"));
 }
 
 /// Returns a node whose only peer has stopped, and two of its subscribers.
