@@ -25,15 +25,11 @@ fn node_guesses_its_host_but_a_member_does_not_move_to_a_guess() {
     machines.output(0, "ip address add 10.0.0.1/24 dev eth0");
     let (code, output) = machines.command(0, &create);
     assert!(code == Some(1) && output.contains(&format!("know this one at {first}:")), "{output}");
-    let named = format!("{create} --advertise-host {first} --advertise-resp db1.test:6380");
-    machines.start(0, &named, "has restarted");
-    machines.repeat(0, &format!("flotilla cluster status --endpoint {first}:7070"), "db1.test");
-
-    // The address for the other nodes stays, but that for Redis clients would be a guess.
-    machines.stop(0);
-    machines.processes.last_mut().expect("the restarted node").wait().expect("our child");
-    let (code, output) = machines.command(0, &format!("{create} --advertise-peer {first}:7071"));
-    assert!(code == Some(1) && output.contains("know this one at db1.test:6380"), "{output}");
+    // The address for the other nodes stays, but that for HTTP would be a guess.
+    let flags = format!("--peer-addr {first}:7071 --advertise-resp db1.test:6380");
+    let (code, output) = machines.command(0, &format!("{create} {flags}"));
+    assert!(code == Some(1) && output.contains(&format!("one at {first}:7070")), "{output}");
+    machines.start(0, &format!("{create} --advertise-host {first}"), "has restarted");
 }
 
 #[test]
