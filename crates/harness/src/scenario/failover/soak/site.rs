@@ -289,12 +289,18 @@ impl<'a> Site<'a> {
         spec.output = spec.data_dir.with_extension("output");
         spec.flags.extend(self.cluster.secure_flags().await?);
         let address = spec.resp.expect("each machine has a Redis address");
+        let is_compact = dead_node.is_none() && self.cluster.operator().view().await?.compact;
         self.cluster.add(spec)?;
         if let Some(name) = dead_node {
             self.cluster.wait_all_ready().await?;
             self.request_removal(name, "?force=true").await?;
         }
-        self.cluster.launch_missing().await?;
+        if is_compact {
+            // It gives the node no replica until another one leaves or joins.
+            self.cluster.wait_all_ready().await?;
+        } else {
+            self.cluster.launch_missing().await?;
+        }
         self.outages.end(address, now_ms());
         Ok(())
     }
