@@ -8,7 +8,7 @@
 # Sentinel answers with the names n1 to n3. For Sentinel clients on this machine, start with
 # ADVERTISED_HOST=127.0.0.1 instead.
 x-node: &node
-  image: flotilla:0.6.0
+  image: flotilla:0.7.0
   # A node sizes its caches and queues by this limit.
   mem_limit: 1g
   # A node with an empty volume replaces the dead node of its name.

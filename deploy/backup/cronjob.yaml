@@ -18,7 +18,7 @@ spec:
           securityContext: {runAsNonRoot: true, runAsUser: 65532, runAsGroup: 65532, fsGroup: 65532, seccompProfile: {type: RuntimeDefault}}
           containers:
             - name: backup
-              image: flotilla:0.6.0
+              image: flotilla:0.7.0
               args: [backup, "/backups/$(POD).backup"]
               env:
                 - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}

@@ -52,7 +52,7 @@ spec:
               podAffinityTerm: {topologyKey: kubernetes.io/hostname, labelSelector: {matchLabels: {app: flotilla}}}
       containers:
         - name: flotilla
-          image: flotilla:0.6.0
+          image: flotilla:0.7.0
           # A pod with an empty volume replaces the dead node of its name.
           args: [serve, --replace]
           env:
