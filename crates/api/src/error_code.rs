@@ -152,17 +152,9 @@ impl ErrorCode {
 
     /// The table in `docs/reference/http-api.md`.
     pub fn markdown_table() -> String {
-        let mut table =
-            String::from("| code | status | exit | advice | meaning |\n|---|---|---|---|---|\n");
+        let mut table = String::from("| Status | Code | Meaning |\n|---|---|---|\n");
         for code in ErrorCode::ALL {
-            let advice = code.advice();
-            table += &format!(
-                "| `{}` | {} | {} | {advice} | {} |\n",
-                code.as_str(),
-                code.status(),
-                code.exit_code(),
-                code.title()
-            );
+            table += &format!("| {} | `{}` | {} |\n", code.status(), code.as_str(), code.title());
         }
         table
     }
@@ -182,6 +174,27 @@ mod tests {
         assert_eq!(codes.len(), ErrorCode::ALL.len());
         assert!(ErrorCode::ALL.is_sorted_by_key(|code| code.status()));
         assert!(ErrorCode::ALL.iter().all(|code| (400..600).contains(&code.status())));
+    }
+
+    /// `docs/reference/http-api.md` states these rules above its table.
+    #[test]
+    fn advice_and_exit_code_follow_documented_rules() {
+        for code in ErrorCode::ALL {
+            let name = code.as_str();
+            let advice = match (code.status(), name) {
+                (408 | 503 | 504, _) | (_, "body_cut_short") => "retry",
+                (500 | 501, _) | (_, "cross_origin") => "give up",
+                _ => "fix",
+            };
+            assert_eq!(code.advice(), advice, "{name}");
+            let exit_code = match (code.status(), name) {
+                (_, "key_absent") => 3,
+                (_, "body_cut_short" | "bad_backup") => 1,
+                (400 | 405 | 414 | 421, _) => 2,
+                _ => 1,
+            };
+            assert_eq!(code.exit_code(), exit_code, "{name}");
+        }
     }
 
     #[test]

@@ -161,6 +161,17 @@ fn check_histogram(name: &str, samples: &[(String, Labels, f64)]) {
     }
 }
 
+/// The type that docs/reference/metrics.md derives from a name.
+fn documented_kind(name: &str) -> &'static str {
+    if name.ends_with("_total") {
+        "counter"
+    } else if name.ends_with("_duration_seconds") {
+        "histogram"
+    } else {
+        "gauge"
+    }
+}
+
 /// The expected row in docs/reference/metrics.md.
 fn row(name: &str, family: &Family) -> String {
     let labels: BTreeSet<&str> = family
@@ -170,7 +181,11 @@ fn row(name: &str, family: &Family) -> String {
         .map(String::as_str)
         .collect();
     let labels: Vec<&str> = labels.into_iter().filter(|label| *label != "le").collect();
-    format!("| `{name}` | {} | {} | {} |", family.kind, labels.join(", "), family.help)
+    if labels.is_empty() {
+        format!("| `{name}` | {} |", family.help)
+    } else {
+        format!("| `{name}{{{}}}` | {} |", labels.join(","), family.help)
+    }
 }
 
 /// Starts two nodes and returns the metrics of the first one, after a write and a read of a missing
@@ -216,6 +231,7 @@ fn metrics_are_valid_and_documented() {
         let families = metrics_of_cluster(directory.path()).await;
         for (name, family) in &families {
             check(name, family);
+            assert_eq!(family.kind, documented_kind(name), "the name {name} implies another type");
         }
         let refused = [("route", "kv_get"), ("status", "4xx"), ("outcome", "not-applied")];
         assert_eq!(value(&families, "flotilla_http_requests_total", &refused), 1.0);
