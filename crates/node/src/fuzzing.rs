@@ -43,6 +43,7 @@ pub fn report_seed() -> Bytes {
         indexes: [((Default::default(), "index".into()), Default::default())].into(),
         waiting_copies: vec![WaitingCopy { group: GroupId(1), missing_bytes: 7, old_rows: None }],
         has_damaged_table: true,
+        sentinel: Some("host:26379".to_owned()),
         hot_keys: Default::default(),
     }
     .encode()

@@ -35,6 +35,9 @@ const FORMAT_WITH_LOOP_DELAY: u8 = 15;
 const FORMAT_WITH_COPIES: u8 = 16;
 /// Precedes [`Report::indexes`], which a report of another format follows. Needs `Feature::Search`.
 const FORMAT_WITH_INDEXES: u8 = 17;
+/// Precedes [`Report::sentinel`], which a report of another format follows. Needs
+/// `Feature::SentinelAddresses`.
+const FORMAT_WITH_SENTINEL: u8 = 18;
 
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Report {
@@ -73,6 +76,9 @@ pub struct Report {
     /// Summed over the shards that the node leads.
     #[borsh(skip)]
     pub indexes: IndexReport,
+    /// HOST:PORT of the node's Sentinel.
+    #[borsh(skip)]
+    pub sentinel: Option<String>,
 }
 
 /// A key with much of the load of its slot.
@@ -321,6 +327,22 @@ pub struct ScrubReport {
 
 impl Report {
     pub fn encode(&self) -> Bytes {
+        let rest = self.encode_without_sentinel();
+        match &self.sentinel {
+            Some(address) => encode_with_format(FORMAT_WITH_SENTINEL, &(address, rest)),
+            None => rest,
+        }
+    }
+
+    pub fn decode(bytes: Bytes) -> Result<Report, DecodeError> {
+        if bytes.first() != Some(&FORMAT_WITH_SENTINEL) {
+            return Report::decode_without_sentinel(bytes);
+        }
+        let (address, rest) = decode_with_format(FORMAT_WITH_SENTINEL, "report", bytes)?;
+        Ok(Report { sentinel: Some(address), ..Report::decode_without_sentinel(rest)? })
+    }
+
+    fn encode_without_sentinel(&self) -> Bytes {
         let rest = self.encode_without_indexes();
         if self.indexes.is_empty() {
             return rest;
@@ -328,7 +350,7 @@ impl Report {
         encode_with_format(FORMAT_WITH_INDEXES, &(&self.indexes, rest))
     }
 
-    pub fn decode(bytes: Bytes) -> Result<Report, DecodeError> {
+    fn decode_without_sentinel(bytes: Bytes) -> Result<Report, DecodeError> {
         if bytes.first() != Some(&FORMAT_WITH_INDEXES) {
             return Report::decode_without_indexes(bytes);
         }
@@ -477,6 +499,7 @@ mod tests {
         };
         Report {
             indexes: IndexReport::new(),
+            sentinel: None,
             usage: UsageReport::default(),
             waiting_copies: Vec::new(),
             has_damaged_table: false,
@@ -556,6 +579,16 @@ mod tests {
         let report = Report { has_damaged_table: true, ..report_with(7) };
         assert!(report.encode().starts_with(b"\x10\0\0\0\0\x01"));
         assert_eq!(Report::decode(report.encode()), Ok(report));
+    }
+
+    #[test]
+    fn address_of_a_sentinel_precedes_the_rest() {
+        let rest = report_with(7).encode();
+        let report = Report { sentinel: Some("s:1".to_owned()), ..report_with(7) };
+        let length = (rest.len() as u32).to_le_bytes();
+        let expected = Bytes::from([&b"\x12\x03\0\0\0s:1"[..], &length, &rest].concat());
+        assert_eq!(report.encode(), expected);
+        assert_eq!(Report::decode(expected), Ok(report));
     }
 
     #[test]

@@ -89,6 +89,11 @@ impl NodeHandle {
         });
     }
 
+    /// See [`Node::set_sentinel`].
+    pub fn set_sentinel(&self, address: String) {
+        self.with_node(|node| node.set_sentinel(address));
+    }
+
     /// See [`Node::set_has_clients`].
     pub fn set_has_clients(&self, has_clients: bool) {
         self.with_node(|node| node.set_has_clients(has_clients));

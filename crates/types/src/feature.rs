@@ -120,6 +120,8 @@ pub enum Feature {
     Search,
     /// Executors know the commands and options of Redis 8 for strings and streams.
     Redis8Commands,
+    /// Reports name the address of their node's Sentinel.
+    SentinelAddresses,
 }
 
 impl Feature {
@@ -178,6 +180,7 @@ impl Feature {
             | Feature::Documents
             | Feature::Search
             | Feature::Redis8Commands
+            | Feature::SentinelAddresses
             | Feature::RoutedPops
             | Feature::PutBatches
             | Feature::ShardSetting

@@ -6,6 +6,7 @@ use flotilla_local_cluster::cluster::{Cluster, redis_specs, with_sentinels};
 use std::io::{BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
+use std::process::Command;
 use std::sync::Barrier;
 
 const ASK: &str = "SENTINEL GET-MASTER-ADDR-BY-NAME mymaster";
@@ -73,6 +74,24 @@ fn agreed_master(cluster: &Cluster, nodes: &[usize]) -> usize {
 
 fn drain(cluster: &mut Cluster, node: usize) {
     block_on(cluster.run(&["cluster", "drain", cluster.name(node)])).expect("it drains");
+}
+
+#[test]
+fn status_and_doctor_know_each_sentinel_also_that_of_a_dead_node() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let mut cluster = start(dir.path(), 3);
+    let sentinels = Vec::from_iter(cluster.sentinel_addresses().iter().map(ToString::to_string));
+    wait_for("all Sentinels in the table of nodes", || {
+        let table = String::from_utf8(block_on(cluster.run(&["cluster", "nodes"])).ok()?).ok()?;
+        sentinels.iter().all(|address| table.contains(address)).then_some(())
+    });
+    cluster.kill(&[2]);
+    let endpoint = format!("http://{}", cluster.addresses()[0]);
+    let flag = format!("--sentinel-addr {} ", sentinels[2]);
+    wait_for("the command that replaces the node", || {
+        let doctor = Command::new(binary()).args(["doctor", "--endpoint", &endpoint]).output();
+        String::from_utf8_lossy(&doctor.expect("it runs").stdout).contains(&flag).then_some(())
+    });
 }
 
 #[test]

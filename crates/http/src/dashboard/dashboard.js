@@ -29,7 +29,6 @@ const state = {
   failures: 0,
   fullDatabases: [], // the numbers of those at their quota
   databaseKeys: null, // the sum of the keys of all databases, from the metrics
-  sentinel: null, // the address of this node's Sentinel
   calls: null, // the counters of the executor, with their time
   shard: 0, // id of the selected shard
   node: null, // name of the selected node; null selects `here`
@@ -215,7 +214,6 @@ async function loadMetrics() {
   showDatabases(text);
   const disk = (name) => Number(text.match(new RegExp(`^flotilla_disk_${name}_bytes (\\d+)$`, "m"))?.[1]);
   state.disk = disk("total") > 0 ? { free: disk("free"), total: disk("total") } : null;
-  state.sentinel = text.match(/name="advertise-sentinel",value="([^"]*)"/)?.[1];
 }
 
 /** Calls `poll` again after the time that it returns. Pauses while the page is hidden. */
@@ -1166,7 +1164,7 @@ const QUERY_EXAMPLES = { text: (name) => `@${name}:word`, tag: (name) => `@${nam
 function indexForm(index) {
   const { name, definition } = index;
   const searchable = Object.entries(definition.fields).filter(([, { type }]) => type in QUERY_EXAMPLES);
-  const example = searchable.slice(0, 3).map(([field, { type }]) => QUERY_EXAMPLES[type](field)).join(" ");
+  const example = searchable.slice(0, 3).map(([field, { type }]) => QUERY_EXAMPLES[type](field.replace(/[^\w\u0080-\uffff]/g, "\\$&"))).join(" ");
   const input = make("input", { type: "search", placeholder: example, "aria-label": `Query of ${name}`, autocomplete: "off", autocapitalize: "off", spellcheck: "false" });
   const orders = searchable.flatMap(([field]) => [[field, `${field} ↑`], [`-${field}`, `${field} ↓`]]);
   const sort = make("select", { "aria-label": `Order of ${name}` }, ...[["", "best first"], ...orders].map(([value, text]) => make("option", { value }, text)));
@@ -1561,7 +1559,7 @@ function showNode() {
   byId("node-title").textContent = node ? `Node ${name}` : `The cluster has no node ${name}`;
   byId("node-details").hidden = !node;
   if (!node) return;
-  draw("node-facts", [node, rolesOf(node), state.sentinel, state.disk], () => terms(nodeFacts(node)));
+  draw("node-facts", [node, rolesOf(node), state.disk], () => terms(nodeFacts(node)));
   draw("node-traffic", state.traffic.get(name) ?? [], drawTraffic);
   const roleIn = (shard) => (shard.leader === name ? "leader" : shard.replicas.find((replica) => replica.node === name)?.role);
   draw("node-shards", shards.filter(roleIn).map((shard) => [shard.id, roleIn(shard)]), drawReplicas);
@@ -1579,7 +1577,7 @@ function nodeFacts(node) {
     ["verdict", verdict && `${verdict.kind}: ${verdict.cause}; ${verdict.detail}`],
     ["HTTP", nodeLink(node)],
     ["Redis", node.resp],
-    ["Sentinel", isHere && state.sentinel],
+    ["Sentinel", node.sentinel],
     ["zone", node.zone],
     ["version", figures?.version],
     ["memory", known(figures?.memory_bytes, formatBytes)],

@@ -89,6 +89,7 @@ impl TestCluster {
             indexes: Default::default(),
             waiting_copies: Vec::new(),
             has_damaged_table: false,
+            sentinel: None,
             probes: None,
             unsure: Vec::new(),
             hot_keys: Default::default(),

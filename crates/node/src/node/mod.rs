@@ -78,6 +78,7 @@ pub struct Node {
     /// Another node has asked for a report.
     report_is_due: bool,
     figures: Figures,
+    sentinel: Option<String>,
     has_clients: bool,
 }
 
@@ -132,6 +133,7 @@ impl Node {
             next_report: now.instant,
             report_is_due: false,
             figures: Figures::default(),
+            sentinel: None,
             has_clients: false,
             identity,
             cx,
@@ -151,6 +153,11 @@ impl Node {
     /// The measurements of the process, for the next reports.
     pub fn figures_mut(&mut self) -> &mut Figures {
         &mut self.figures
+    }
+
+    /// HOST:PORT of this node's Sentinel, for the status.
+    pub fn set_sentinel(&mut self, address: String) {
+        self.sentinel = Some(address);
     }
 
     /// Whether clients are connected, or can connect. The removal of this node waits for them.

@@ -114,7 +114,9 @@ impl Node {
         }
         shards.measure_load(cx);
         shards.note_free_bytes(figures.disk_free_bytes);
-        let mut report = Report { figures: figures.clone(), ..shards.report(cx) };
+        let sentinel =
+            self.sentinel.clone().filter(|_| cx.control.allows(Feature::SentinelAddresses));
+        let mut report = Report { figures: figures.clone(), sentinel, ..shards.report(cx) };
         report.shutting_down |= !self.has_clients && cx.control.awaits_removal(cx.me);
         let encoded = report.encode();
         for voter in cx.control.planners() {

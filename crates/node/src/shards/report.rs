@@ -63,6 +63,7 @@ impl Shards {
             hot_keys: self.hot_keys(&groups, cx),
             groups,
             figures: Figures::default(),
+            sentinel: None,
             usage: self.report_usage(cx),
             indexes: self.report_indexes(),
             waiting_copies: self.waiting_copies(cx),

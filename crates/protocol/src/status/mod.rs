@@ -125,6 +125,9 @@ pub struct NodeStatus {
     pub peer: Option<String>,
     /// HOST:PORT for Redis clients.
     pub resp: Option<String>,
+    /// HOST:PORT of its Sentinel, from its last report. Null without either.
+    #[serde(default)]
+    pub sentinel: Option<String>,
     pub zone: String,
     /// Whether it accepts other nodes without TLS: on loopback, or with `--insecure`.
     #[serde(default)]

@@ -115,6 +115,7 @@ impl SentinelShared {
 
     /// Keeps the Sentinel up to date, until it is dropped.
     pub fn monitor(self: Arc<Self>, node: NodeHandle) -> Task {
+        node.set_sentinel(self.sentinel.address());
         let shared = Arc::clone(&self);
         let clock = node.clock();
         node.answer_questions(Topic::Sentinels, move |body| {

@@ -75,6 +75,11 @@ impl Sentinel {
         }
     }
 
+    /// HOST:PORT.
+    pub fn address(&self) -> String {
+        self.directory().own().sentinel_address.clone()
+    }
+
     /// Resolves at the first change of the directory after this call.
     pub fn changed(&self) -> impl Future<Output = ()> {
         self.changes.notified()

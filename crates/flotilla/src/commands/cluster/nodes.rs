@@ -17,6 +17,7 @@ pub(super) async fn run(args: ShowArgs) -> Result<(), CommandError> {
 
 pub(super) fn node_table(status: &ClusterStatus) -> String {
     let has_redis = status.nodes.iter().any(|node| node.resp.is_some());
+    let has_sentinel = status.nodes.iter().any(|node| node.sentinel.is_some());
     let row = |node: &NodeStatus| {
         let is_drained = node.state == "draining" && node.replicas == 0;
         let mut cells = vec![
@@ -32,12 +33,18 @@ pub(super) fn node_table(status: &ClusterStatus) -> String {
         if has_redis {
             cells.push(cell(node.resp.as_ref()));
         }
+        if has_sentinel {
+            cells.push(cell(node.sentinel.as_ref()));
+        }
         cells
     };
     let mut header =
         header(["NODE", "STATE", "HTTP", "PEER", "ZONE", "REPLICAS", "LEADERS", "BYTES"]);
     if has_redis {
         header.push("REDIS".to_owned());
+    }
+    if has_sentinel {
+        header.push("SENTINEL".to_owned());
     }
     let rows: Vec<Vec<String>> =
         std::iter::once(header).chain(status.nodes.iter().map(row)).collect();

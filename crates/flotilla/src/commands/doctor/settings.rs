@@ -168,16 +168,12 @@ pub(super) fn replacement(name: &str, facts: &Facts) -> Option<String> {
     if !["", "default"].contains(&lost.zone.as_str()) {
         add("zone", &lost.zone);
     }
-    let mut has_sentinel = false;
-    if let Some(redis) = &lost.resp {
-        add("resp-addr", redis);
-        let (host, _) = redis.rsplit_once(':')?;
-        let sentinel = model.setting(SENTINEL).and_then(|address| address.rsplit_once(':'));
-        if let Some((_, port)) = sentinel.filter(|(other_host, _)| *other_host != host) {
-            add("sentinel-addr", &format!("{host}:{port}"));
-            has_sentinel = true;
+    for (flag, address) in [("resp-addr", &lost.resp), ("sentinel-addr", &lost.sentinel)] {
+        if let Some(address) = address {
+            add(flag, address);
         }
     }
+    let has_sentinel = lost.sentinel.is_some();
     add("join", seed);
     let names = SHARED_SETTINGS.iter().map(|(name, _)| *name);
     let names = names.filter(|name| has_sentinel || !name.starts_with("sentinel"));
@@ -190,7 +186,7 @@ pub(super) fn replacement(name: &str, facts: &Facts) -> Option<String> {
         let command = format!("{command} --join-token TOKEN");
         format!("get a TOKEN with `flotilla cluster join-token`, and run `{command}`")
     };
-    // On a shared host, the port of another node does not tell that of the lost one.
+    // The control leader may have had no report of the lost node.
     let lacks_sentinel = !has_sentinel && lost.resp.is_some() && model.setting(SENTINEL).is_some();
     let missing = if lacks_sentinel { "its --sentinel-addr and " } else { "" };
     Some(format!(

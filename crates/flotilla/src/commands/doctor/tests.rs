@@ -481,6 +481,10 @@ fn advice_for_a_lost_node_has_one_case_in_each_line_and_names_its_sentinel() {
     facts.node("n1").metrics.insert(setting.to_owned(), 1.0);
     let steps = super::settings::replacement("n3", &facts).expect("a command");
     assert!(steps.contains("with its --sentinel-addr"), "{steps}");
+    facts.status.nodes[2].sentinel = Some("127.0.0.1:26400".to_owned());
+    let steps = super::settings::replacement("n3", &facts).expect("a command");
+    assert!(steps.contains("--sentinel-addr 127.0.0.1:26400 "), "{steps}");
+    assert!(!steps.contains("with its --sentinel-addr"), "{steps}");
     let text = super::lay_out("start it; if lost, run `a; b` there; if gone, run `c`");
     let lines = ["start it", "if lost, run", "`a; b`", "there", "if gone, run", "`c`"];
     assert_eq!(Vec::from_iter(text.lines().map(str::trim)), lines);

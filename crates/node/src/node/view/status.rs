@@ -209,6 +209,7 @@ impl View<'_> {
             http: Some(record.profile.http.clone()),
             peer: Some(record.profile.peer.clone()),
             resp: record.profile.resp.clone(),
+            sentinel: last.and_then(|report| report.sentinel.clone()),
             zone: record.profile.zone.clone(),
             plain_links: record.profile.security.accepts_plain,
             state: state.into(),
