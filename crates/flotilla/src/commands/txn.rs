@@ -8,12 +8,11 @@ use flotilla_console::output::print_json;
 use flotilla_console::{CommandError, Database, Target};
 use flotilla_input::{decompress, json_syntax, read_at_most};
 use flotilla_types::{ByteSize, Transaction, VALUE_BYTES_CEILING};
+use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
+use std::fmt;
 use std::io::{IsTerminal, stdin};
 use std::path::Path;
 use std::process::ExitCode;
-
-/// Parsing takes many times the size of the text, so only the server checks a longer one.
-const CHECKED_BYTES_MAX: usize = 2 << 20;
 
 #[derive(Args, Debug)]
 pub(crate) struct TxnArgs {
@@ -44,9 +43,7 @@ impl TxnArgs {
             }
             _ => read_standard_input().context("cannot read standard input")?,
         };
-        if json.len() <= CHECKED_BYTES_MAX {
-            check_syntax(&json)?;
-        }
+        check_syntax(&json)?;
         let mut request = Request::new(Method::POST, "/v1/txn").body(json);
         if let Some(key) = self.idempotency_key {
             request = request.header("idempotency-key", key);
@@ -66,7 +63,7 @@ impl TxnArgs {
 
 /// The server reports all other errors.
 fn check_syntax(json: &str) -> Result<(), CommandError> {
-    match serde_json::from_str::<serde_json::Value>(json) {
+    match serde_json::from_str::<Discarded>(json) {
         Err(error) if error.is_syntax() => Err(CommandError::Usage(format!(
             "invalid transaction: line {}, column {}: {}",
             error.line(),
@@ -74,6 +71,58 @@ fn check_syntax(json: &str) -> Result<(), CommandError> {
             json_syntax::advice(json, &error)
         ))),
         _ => Ok(()),
+    }
+}
+
+/// Any JSON value. A tree of values would take many times the size of the text. `IgnoredAny` would
+/// skip the checks of numbers and strings, and give other errors.
+struct Discarded;
+
+impl<'de> Deserialize<'de> for Discarded {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Discarded, D::Error> {
+        deserializer.deserialize_any(Discarded)
+    }
+}
+
+impl<'de> Visitor<'de> for Discarded {
+    type Value = Discarded;
+
+    fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("a JSON value")
+    }
+
+    fn visit_unit<E>(self) -> Result<Discarded, E> {
+        Ok(self)
+    }
+
+    fn visit_bool<E>(self, _: bool) -> Result<Discarded, E> {
+        Ok(self)
+    }
+
+    fn visit_i64<E>(self, _: i64) -> Result<Discarded, E> {
+        Ok(self)
+    }
+
+    fn visit_u64<E>(self, _: u64) -> Result<Discarded, E> {
+        Ok(self)
+    }
+
+    fn visit_f64<E>(self, _: f64) -> Result<Discarded, E> {
+        Ok(self)
+    }
+
+    fn visit_str<E>(self, _: &str) -> Result<Discarded, E> {
+        Ok(self)
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Discarded, A::Error> {
+        while items.next_element::<Discarded>()?.is_some() {}
+        Ok(self)
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut fields: A) -> Result<Discarded, A::Error> {
+        while fields.next_entry::<Discarded, Discarded>()?.is_some() {}
+        Ok(self)
     }
 }
 

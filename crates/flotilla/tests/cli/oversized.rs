@@ -48,6 +48,21 @@ fn oversized_value_transaction_or_certificate_is_refused_early() {
 }
 
 #[test]
+fn syntax_error_in_a_long_transaction_is_a_usage_error() {
+    let mut child = Command::new(binary())
+        .args(["txn", "--endpoint", "http://127.0.0.1:1", "--timeout", "100ms"])
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .expect("the binary runs");
+    let json = format!(r#"{{"then":[{}]}}"#, r#"{"get":"a"},"#.repeat(300_000));
+    child.stdin.take().expect("a pipe").write_all(json.as_bytes()).expect("written");
+    let (code, _, error) = outcome(child.wait_with_output().expect("the command ends"));
+    assert!(code == 2 && error.contains("delete the trailing comma"), "{code}: {error}");
+}
+
+#[test]
 fn overlong_record_is_refused_with_little_memory() {
     for (start, filler) in [
         ("key,value\na,\"", "a row with an empty cell,\"\",and so much more text after that\n"),
