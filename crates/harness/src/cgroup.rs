@@ -82,16 +82,18 @@ impl OwnCgroup {
         Ok(child)
     }
 
-    /// Moves a running process to a child in which it gets this share of one core.
-    pub fn throttle(&self, process: u32, percent: u8) -> anyhow::Result<Cgroup> {
-        let child = self.create(&process.to_string())?;
+    /// Moves running processes to a child in which they together get this share of one core.
+    pub fn throttle(&self, processes: &[u32], percent: u8) -> anyhow::Result<Cgroup> {
+        let child = self.create(&processes[0].to_string())?;
         let quota = match self.version {
             Version::V1 => "cpu.cfs_quota_us",
             Version::V2 => "cpu.max",
         };
         // In microseconds of the default period, which is 100 ms.
         write(&child.path, quota, u32::from(percent) * 1000)?;
-        write(&child.path, PROCESSES, process)?;
+        for process in processes {
+            write(&child.path, PROCESSES, process)?;
+        }
         Ok(child)
     }
 

@@ -91,8 +91,8 @@ pub struct Options {
     /// Flotilla gets each load so long before its first round (`compare-types`, `compare-builds`).
     #[arg(long, value_parser = parse_duration)]
     pub warm_up: Option<Duration>,
-    /// Each server process gets this share of one core (`compare-types`, `compare-builds`). Needs
-    /// root.
+    /// Each server gets this share of one core (`compare-types`, `compare-builds`). One of
+    /// `valkey-primaries` shares it with two replicas. Needs root.
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..))]
     pub cpu_percent: Option<u8>,
     /// The other stores (`compare-types`, `compare-etcd`). `tag-search`, `indexed-writes` and

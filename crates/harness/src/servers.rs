@@ -25,11 +25,15 @@ const REDIS_SETTINGS: &[(&str, &str)] =
     &[("appendonly", "yes"), ("appendfsync", "always"), ("save", "")];
 const KVROCKS_SETTINGS: &[(&str, &str)] = &[("rocksdb.write_options.sync", "yes")];
 const VALKEY_REPLICAS: usize = 2;
+const VALKEY_MACHINES: usize = VALKEY_REPLICAS + 1;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum OtherStore {
     /// Valkey with two replicas. Clients wait for one of them after each write.
     ValkeyReplicas,
+    /// Three such primaries, as on three machines: each has one primary, and a replica of each
+    /// other one. A client sends each command to the primary of its key.
+    ValkeyPrimaries,
     Valkey,
     Kvrocks,
     Redis,
@@ -40,6 +44,7 @@ impl OtherStore {
     pub const fn name(self) -> &'static str {
         match self {
             OtherStore::ValkeyReplicas => "Valkey with replicas",
+            OtherStore::ValkeyPrimaries => "three Valkey primaries",
             OtherStore::Valkey => "Valkey",
             OtherStore::Kvrocks => "Kvrocks",
             OtherStore::Redis => "Redis",
@@ -49,7 +54,9 @@ impl OtherStore {
 
     pub fn program(self) -> &'static str {
         match self {
-            OtherStore::ValkeyReplicas | OtherStore::Valkey => "valkey-server",
+            OtherStore::ValkeyReplicas | OtherStore::ValkeyPrimaries | OtherStore::Valkey => {
+                "valkey-server"
+            }
             OtherStore::Kvrocks => "kvrocks",
             OtherStore::Redis => "redis-server",
             OtherStore::Etcd => "etcd",
@@ -67,14 +74,29 @@ impl OtherStore {
         let start = async |directory: &Path| {
             Servers::single(self.program(), settings, &environment, directory).await
         };
-        let mut servers = start(&context.directory).await?;
-        if self == OtherStore::ValkeyReplicas {
+        let start_replicated = async |directory: &Path| {
+            let mut servers = start(directory).await?;
             for number in 0..VALKEY_REPLICAS {
-                let replica = start(&context.directory.join(format!("replica-{number}"))).await?;
+                let replica = start(&directory.join(format!("replica-{number}"))).await?;
                 servers.add_replica(replica).await?;
             }
+            anyhow::Ok(servers)
+        };
+        match self {
+            OtherStore::ValkeyReplicas => start_replicated(&context.directory).await,
+            OtherStore::ValkeyPrimaries => {
+                let mut all = Servers { members: Vec::new(), addresses: Vec::new() };
+                for number in 0..VALKEY_MACHINES {
+                    let directory = context.directory.join(format!("primary-{number}"));
+                    let mut one = start_replicated(&directory).await?;
+                    one.members.rotate_right(number);
+                    all.members.append(&mut one.members);
+                    all.addresses.append(&mut one.addresses);
+                }
+                Ok(all)
+            }
+            _ => start(&context.directory).await,
         }
-        Ok(servers)
     }
 }
 
@@ -83,7 +105,7 @@ pub fn version(program: &str) -> anyhow::Result<String> {
     let output = Command::new(program)
         .arg("--version")
         .output()
-        .with_context(|| format!("running {program} (see docs/concepts/benchmarks.md)"))?;
+        .with_context(|| format!("running {program} (see docs/internals/measuring.md)"))?;
     Ok(String::from_utf8_lossy(&output.stdout).lines().next().unwrap_or_default().to_owned())
 }
 
@@ -106,6 +128,13 @@ impl Servers {
 
     pub fn process_ids(&self) -> BTreeSet<u32> {
         self.members.iter().map(Child::id).collect()
+    }
+
+    /// The processes that would share a machine.
+    pub fn machines(&self) -> Vec<Vec<u32>> {
+        let count = self.members.len().min(VALKEY_MACHINES);
+        let on_machine = |number| self.members.iter().skip(number).step_by(count).map(Child::id);
+        (0..count).map(|number| on_machine(number).collect()).collect()
     }
 
     /// Returns when all replicas acknowledge writes. Clients still use only the primary.

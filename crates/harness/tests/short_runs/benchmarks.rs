@@ -73,6 +73,17 @@ fn compare_types() {
 }
 
 #[test]
+#[ignore = "needs valkey-server"]
+fn three_primaries_share_only_loads_with_many_keys() {
+    let figures = figures(
+        "compare-types --stores valkey-primaries --only get,costly-script,queue --rounds 1 \
+         --duration 200ms --clients 12 --keys 500",
+    );
+    let takes_part = |load| !figures[format!("{load}: three Valkey primaries")].is_null();
+    assert!(takes_part("get") && takes_part("costly-script") && !takes_part("queue"), "{figures}");
+}
+
+#[test]
 #[ignore = "needs kvrocks, root and a memory cgroup"]
 fn indexes_beside_kvrocks() {
     super::expect_no_faults_in_cgroups("tag-search --nodes 1 --keys 1000 --stores kvrocks");

@@ -64,7 +64,9 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
     let mut running = Vec::new();
     for other in &options.stores {
         let api = match other {
-            OtherStore::ValkeyReplicas => bail!("--stores valkey-replicas: use compare-types"),
+            OtherStore::ValkeyReplicas | OtherStore::ValkeyPrimaries => {
+                bail!("--stores: use compare-types for {}", other.name())
+            }
             OtherStore::Etcd => Api::Grpc,
             _ => Api::Redis,
         };

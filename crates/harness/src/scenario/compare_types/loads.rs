@@ -8,6 +8,7 @@ use crate::servers::OtherStore;
 
 pub(super) const KVROCKS: &str = OtherStore::Kvrocks.name();
 pub(super) const REPLICATED: &str = OtherStore::ValkeyReplicas.name();
+pub(super) const PRIMARIES: &str = OtherStore::ValkeyPrimaries.name();
 const VALKEY: &str = OtherStore::Valkey.name();
 
 /// The commands of the loads that store nothing, and so do not wait for a replica.
@@ -54,6 +55,13 @@ impl Work {
             Http { .. } | HttpToLeader { .. } => Data::Each("SET bench/0000######## $value"),
             Jobs(_) => Data::None,
         }
+    }
+
+    /// Whether each command has a random key of its own, so that several primaries can share them.
+    pub(super) fn spreads_over_keys(&self) -> bool {
+        let has_own_keys = |text: &&str| text.split(';').all(|line| line.contains(":########"));
+        let requests = self.requests();
+        self.data() != Data::Ranking && !requests.is_empty() && requests.iter().all(has_own_keys)
     }
 
     /// The Redis requests of one cycle.

@@ -18,7 +18,7 @@ use crate::report::Report;
 use crate::servers::{self, OtherStore, wait_idle};
 use anyhow::{Context, ensure};
 use figures::{CPU, Figures, PER_COMMIT, RATE, RUNS_PER_CALL, SLOWEST_SHARE, medians};
-use loads::{KVROCKS, LOADS, Load, REPLICATED, Work};
+use loads::{KVROCKS, LOADS, Load, PRIMARIES, REPLICATED, Work};
 use std::collections::BTreeMap;
 use store::Store;
 
@@ -45,8 +45,8 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
         stores.push(Store::start(&name, 1, &build).await?);
     }
     if let (Some(cgroup), Some(percent)) = (&cgroup, options.cpu_percent) {
-        for process in stores.iter().flat_map(Store::processes) {
-            quotas.push(cgroup.throttle(process, percent)?);
+        for machine in stores.iter().flat_map(Store::machines) {
+            quotas.push(cgroup.throttle(&machine, percent)?);
         }
     }
 
@@ -95,6 +95,7 @@ async fn take_turns(stores: &mut [Store], load: &Load, rounds: usize) -> anyhow:
 
 fn takes_part(store: &Store, load: &Load) -> bool {
     match load.work {
+        _ if store.name == PRIMARIES => load.work.spreads_over_keys(),
         Work::Commands(..) | Work::Alone(..) | Work::Pipelined(..) => true,
         Work::Http { .. } | Work::HttpToLeader { .. } => !store.clusters.is_empty(),
         // BullMQ does not wait for replicas.

@@ -5,7 +5,7 @@ use super::figures::{
 };
 use super::generator::{Cycle, Request};
 use super::http;
-use super::loads::{Data, PIPELINE_DEPTH, READS, REPLICATED, SCRIPTS, Work};
+use super::loads::{Data, PIPELINE_DEPTH, PRIMARIES, READS, REPLICATED, SCRIPTS, Work};
 use crate::options::{Options, RunContext};
 use crate::preferred::gather_leaders;
 use crate::redis_client::{RedisClient, last_text};
@@ -95,6 +95,12 @@ impl Store {
         nodes.chain(self.servers.iter().flat_map(Servers::process_ids)).collect()
     }
 
+    /// The processes that would share a machine.
+    pub(super) fn machines(&self) -> Vec<Vec<u32>> {
+        let nodes = self.clusters.iter().flat_map(Cluster::process_ids).map(|node| vec![node]);
+        nodes.chain(self.servers.iter().flat_map(Servers::machines)).collect()
+    }
+
     /// Returns the faults of the nodes.
     pub(super) fn stop(mut self) -> Vec<String> {
         self.clusters.iter_mut().flat_map(Cluster::stop).collect()
@@ -105,7 +111,8 @@ impl Store {
         self.choose_far_key().await?;
         let data = work.data();
         if !self.loaded.contains(&data) {
-            let nodes = self.addresses.len() / self.clusters.len().max(1);
+            // Each address of another store is a primary, with keys of its own.
+            let nodes = self.addresses.len().checked_div(self.clusters.len()).unwrap_or(1);
             for addresses in self.addresses.clone().chunks(nodes) {
                 self.write(data, addresses).await?;
             }
@@ -159,7 +166,7 @@ impl Store {
         }
         let mut request = Request::new(&text);
         let is_read = text.split(' ').next().is_some_and(|command| READS.contains(&command));
-        if self.name == REPLICATED && !is_read {
+        if [REPLICATED, PRIMARIES].contains(&self.name.as_str()) && !is_read {
             request.wait_for_replica();
         }
         request

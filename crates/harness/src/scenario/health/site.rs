@@ -112,7 +112,7 @@ impl Site {
         percent: u8,
     ) -> anyhow::Result<()> {
         let parent = parent.as_ref().map_err(|error| anyhow::anyhow!("{error:#}"))?;
-        self.quotas.push(parent.throttle(self.cluster.process_ids()[node], percent)?);
+        self.quotas.push(parent.throttle(&[self.cluster.process_ids()[node]], percent)?);
         Ok(())
     }
 
