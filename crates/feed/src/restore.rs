@@ -388,6 +388,11 @@ impl Block {
             .find(|(_, is_needed)| self.changes.iter().any(is_needed))
             .map(|(feature, _)| feature)
     }
+
+    /// The same, together with the result of the earlier blocks.
+    pub fn newest_feature_besides(&self, earlier: Option<Feature>) -> Option<Feature> {
+        earlier.into_iter().chain(self.newest_feature()).max_by_key(|feature| feature.level())
+    }
 }
 
 /// The format of a backup does not show these rows, so that all other backups still fit level 2.

@@ -3,7 +3,10 @@
 
 use super::loader::{Loader, is_conflict, last_reachable, verify};
 use super::splits::split_if_empty;
-use super::{RestoreArgs, STALL_TIME_MAX, inspection, serves_no_keys, standby, without_archive};
+use super::{
+    RestoreArgs, STALL_TIME_MAX, check_feature, inspection, serves_no_keys, standby,
+    without_archive,
+};
 use crate::backup::progress_bar;
 use crate::points::{find, format_time};
 use crate::record;
@@ -247,6 +250,7 @@ impl PointRestore<'_> {
         let archive = &self.loader.archive;
         let mut plan = archive.plan(progress, point).await?;
         let bytes = verify(archive, &mut plan).await?;
+        check_feature(&mut self.loader.nodes, plan.newest_feature).await?;
         if let Some(sizes) = &plan.sizes {
             split_if_empty(&self.loader.nodes, sizes, self.args.shard_bytes_max).await;
         }

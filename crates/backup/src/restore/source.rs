@@ -85,8 +85,7 @@ impl Source {
         }
         self.reader.push(&piece);
         while let Some((block, _)) = self.reader.next_block()? {
-            let features = self.newest_feature.into_iter().chain(block.newest_feature());
-            self.newest_feature = features.max_by_key(|feature| feature.level());
+            self.newest_feature = block.newest_feature_besides(self.newest_feature);
             take(block)?;
         }
         Ok(Some(piece.into()))

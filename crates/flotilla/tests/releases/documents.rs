@@ -6,6 +6,8 @@ use super::{RELEASE_06, current_binary};
 use crate::cluster::TestCluster;
 use crate::redis::Redis;
 use flotilla_api::redis::Value;
+use flotilla_local_cluster::follower::Follower;
+use std::process::Command;
 
 const DEADLINE_MS: i64 = 4_102_444_800_000;
 
@@ -114,6 +116,28 @@ fn node_backup_and_export_open_whole() {
     let commands = output_of("export --format resp --prefix small");
     let position = |word| commands.find(word).unwrap_or_else(|| panic!("{commands}"));
     assert!(position("DEL") < position("JSON.SET") && position("JSON.SET") < position("PEXPIREAT"));
+}
+
+#[test]
+fn archive_with_documents_does_not_close_a_cluster_whose_upgrade_is_open() {
+    let (recorded, _) = start_recorded();
+    let archive = recorded.path("archive");
+    let mut command = Command::new(current_binary());
+    command.args(["backup", "--follow", "--interval=1s", "--endpoint", &recorded.endpoints()]);
+    command.arg(&archive);
+    let mut backup = Follower::start(command, &recorded.path("backup-log")).expect("it runs");
+    crate::block_on(backup.catch_up(crate::WAIT_MAX)).expect("a point");
+    drop(backup);
+
+    let mut cluster = TestCluster::unpack(RELEASE_06, "one-types");
+    let mut redis = start_with(&mut cluster, current_binary());
+    redis.run("FLUSHALL");
+    for flag in ["--archive", "--follow"] {
+        let line = format!("restore {} {flag}", archive.display());
+        let (code, output) = cluster.try_command(current_binary(), &line);
+        assert!(code == 1 && output.contains("needs format level 6"), "{line}: {output}");
+        assert_eq!(redis.try_run("DBSIZE"), Value::Integer(0), "{line}");
+    }
 }
 
 #[test]
