@@ -54,6 +54,12 @@ pub(crate) fn word_length(text: &[u8]) -> usize {
     }
 }
 
+/// The word as a query must have it.
+pub(crate) fn escape(word: &[u8]) -> Vec<u8> {
+    let escaped = |byte: &u8| (!is_word_byte(*byte)).then_some(b'\\').into_iter().chain([*byte]);
+    word.iter().flat_map(escaped).collect()
+}
+
 /// Replaces each backslash and the byte after it by that byte.
 pub(crate) fn unescape(text: &[u8]) -> Cow<'_, [u8]> {
     if !text.contains(&b'\\') {

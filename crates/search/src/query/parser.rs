@@ -16,7 +16,7 @@ use crate::arguments::{invalid, keyword, parse_count, parse_weight};
 use crate::error::shown;
 use crate::limits::{CONDITIONS_MAX, DEPTH_MAX, FIELDS_MAX, QUERY_VECTORS_MAX, RESULTS_MAX};
 use crate::place::Place;
-use crate::text::{Words, lower_case, normalize, stem, word_length};
+use crate::text::{Words, escape, lower_case, normalize, stem, word_length};
 use crate::{Error, Field, Kind, Schema};
 use bytes::Bytes;
 use flotilla_types::earth::meters_of_unit;
@@ -401,7 +401,7 @@ impl<'a> Parser<'a> {
         let name = self.scanner.name()?;
         let unknown = || {
             let fields = self.schema.fields.iter().take(NAMES_SHOWN_MAX);
-            let names = Vec::from_iter(fields.map(|field| shown(&field.name))).join(", ");
+            let names = Vec::from_iter(fields.map(|field| shown(&escape(&field.name)))).join(", ");
             let more = if self.schema.fields.len() > NAMES_SHOWN_MAX { ", ..." } else { "" };
             let name = shown(&name);
             Error::new(format!("Unknown field `{name}` in the query: the index has {names}{more}"))

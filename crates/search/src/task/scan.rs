@@ -275,7 +275,12 @@ impl<R: Rows> Scanner<'_, '_, R> {
         let Some(document) = self.run.read_next(key, head.tag, value)? else { return Ok(false) };
         let fields = Fields::new(search.schema, &document);
         let scanned = &mut self.scanned;
+        let is_due = document.has_field_due_at(self.scan.requested_at);
         match search.query.judge(&fields) {
+            // No index row proposes a key for a negation, so such a key is always a candidate.
+            Verdict::Mismatch if is_due && search.query.may_match_with_less(&fields) => {
+                self.due.push(key.clone());
+            }
             Verdict::Mismatch => {}
             Verdict::Rejected => {
                 scanned.rejected += 1;
@@ -284,9 +289,7 @@ impl<R: Rows> Scanner<'_, '_, R> {
             Verdict::Match if head.is_expired(self.scan.checked_until) => {
                 return Err(Stop::Conflict);
             }
-            Verdict::Match if document.has_field_due_at(self.scan.requested_at) => {
-                self.due.push(key.clone());
-            }
+            Verdict::Match if is_due => self.due.push(key.clone()),
             Verdict::Match => {
                 scanned.matches += 1;
                 match &self.scan.output {

@@ -74,6 +74,27 @@ fn match_with_an_expired_field_must_be_purged() {
 }
 
 #[test]
+fn key_that_may_match_without_its_expired_field_must_be_purged() {
+    let mut store = MemoryStore::new(CallLimits::default());
+    store.run("HSET a t red u 1");
+    store.run("HPEXPIRE a 100 FIELDS 1 t");
+    let definition = words("SCHEMA t TAG INDEXMISSING u NUMERIC");
+    let index = Index { definition, ..index_of(&store) };
+    for (query, is_due) in [
+        ("ismissing(@t)", true),
+        ("-@t:{red}", true),
+        ("@u==1 ismissing(@t)", true),
+        ("@u==2 | -@t:{red}", true),
+        ("@u==2 ismissing(@t)", false),
+        ("@t:{blue}", false),
+    ] {
+        let scan = Scan { requested_at: Timestamp(store.now().0 + 100), ..scan_step() };
+        let answer = index.run(&index.shards[0], &[query.into()], Step::Scan(scan)).unwrap();
+        assert_eq!(matches!(answer, Answer::Due(_)), is_due, "{query}");
+    }
+}
+
+#[test]
 fn search_reads_the_same_fields_as_hgetall_from_any_shard() {
     let mut store = MemoryStore::new(CallLimits::default());
     let expiring = String::from_iter((0..2_000).map(|number| format!(" f{number}")));
