@@ -223,6 +223,14 @@ impl<'a> Object<'a> {
         anyhow!("{error:#}; {DOCUMENTS_ADVICE}")
     }
 
+    /// The name of the first field that has an array of objects.
+    pub(crate) fn list_of_records(&self) -> Option<&str> {
+        let has_objects = |json: &RawValue| {
+            json.get().strip_prefix('[').is_some_and(|rest| rest.trim_start().starts_with('{'))
+        };
+        self.fields().find(|(_, json)| has_objects(json)).map(|(name, _)| name)
+    }
+
     /// Ignoring a field could change the data.
     fn unknown_field(
         &self,
@@ -237,7 +245,7 @@ impl<'a> Object<'a> {
             return anyhow!("{detail}: the export failed here, so export again");
         }
         let name = excerpt(name);
-        let list = self.fields().find(|(_, json)| json.get().starts_with('['));
+        let empty_list = self.fields().find(|(_, json)| json.get() == "[]").map(|(name, _)| name);
         let is_record = has_key && self.has(Field::is_value, options);
         let next_step = if is_record && let Some(property) = Property::named(&name) {
             property.advice(&name)
@@ -248,7 +256,7 @@ impl<'a> Object<'a> {
             )
         } else if has_key {
             format!("name the field that has the value with --value-field; {DOCUMENTS_ADVICE}")
-        } else if let Some((list, _)) = list {
+        } else if let Some(list) = self.list_of_records().or(empty_list) {
             format!(
                 "if the records are in `{0}`, use `jq '.\"{0}\"' FILE | flotilla import`; if the \
                  names are the keys, use --format map; {DOCUMENTS_ADVICE}",

@@ -60,7 +60,10 @@ const DEPENDENCIES: &[(&str, &str)] = &[
     ("console", "types api client protocol host server"),
     ("backup", "types api storage client protocol feed input console"),
     ("redis-source", "types api client commands input console"),
-    ("transfer", "types api client protocol commands feed input console backup redis-source"),
+    (
+        "transfer",
+        "types api search client protocol commands feed input console backup redis-source",
+    ),
     (
         "flotilla",
         "types allocator api storage client protocol local-cluster state-machine input node \

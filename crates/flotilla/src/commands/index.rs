@@ -10,6 +10,7 @@ use flotilla_client::{Method, Request};
 use flotilla_console::output::{print_json, print_line, print_text, warn};
 use flotilla_console::{CommandError, Database, Target};
 use flotilla_protocol::status::IndexStatus;
+use flotilla_types::Space;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use std::fs::File;
@@ -127,6 +128,10 @@ impl IndexTarget {
         let path = format!("/v1/indexes/{}{rest}", encode_segment(self.index.as_bytes()));
         Request::new(method, path).in_database(self.database.space())
     }
+
+    pub(super) async fn name_rejected_key(&self) {
+        name_rejected_key(&self.target, &self.index, self.database.space()).await;
+    }
 }
 
 impl CreateArgs {
@@ -208,19 +213,22 @@ impl ListArgs {
         print_text(&table(&rows))?;
         let rejects = |index: &&Listed| index.status.as_ref().is_some_and(|own| own.rejected > 0);
         for Listed { name, .. } in list.indexes.iter().filter(rejects).take(EXAMPLES_MAX) {
-            let path = format!("/v1/indexes/{}", encode_segment(name.as_bytes()));
-            let request = Request::new(Method::GET, path).in_database(database);
-            // The list is complete without the example.
-            let Ok(response) = self.target.send(&request).await else { continue };
-            let index: Value =
-                serde_json::from_slice(&response.body).context("invalid response")?;
-            let example = &index["rejected_example"];
-            if let (Some(key), Some(cause)) = (example["key"].as_str(), example["cause"].as_str()) {
-                warn(format!("the index {name:?} rejects {key:?}: {}", cause.escape_debug()));
-            }
+            name_rejected_key(&self.target, name, database).await;
         }
         Ok(())
     }
+}
+
+/// Warns if the index has a rejected key. This is only a hint, so a failure is ignored.
+async fn name_rejected_key(target: &Target, name: &str, database: Space) -> Option<()> {
+    let path = format!("/v1/indexes/{}", encode_segment(name.as_bytes()));
+    let response =
+        target.send(&Request::new(Method::GET, path).in_database(database)).await.ok()?;
+    let index: Value = serde_json::from_slice(&response.body).ok()?;
+    let example = &index["rejected_example"];
+    let (key, cause) = (example["key"].as_str()?, example["cause"].as_str()?);
+    warn(format!("the index {name:?} rejects {key:?}: {}", cause.escape_debug()));
+    Some(())
 }
 
 impl Listed {

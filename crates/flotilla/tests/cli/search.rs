@@ -111,14 +111,37 @@ fn indexes_follow_databases_rights_flushes_and_backups() {
     assert_eq!(ask(&mut admin, "FT._LIST"), "");
     let backup = cluster.path("backup").display().to_string();
     cluster.succeed(&["backup", &backup]);
+    cluster.wait_for("a note on the indexes that an export leaves out", || {
+        cluster.run(&["export"]).2.contains(r#"left out the index "news""#).then_some(())
+    });
     admin.run("FLUSHALL");
     assert_eq!(ask(&mut user, "FT._LIST"), "");
+
+    let create = "`redis-cli -n 0 FT.CREATE news PREFIX 1 news/ SCHEMA t TAG`";
+    for (flag, has_note) in [("--db=0", true), ("--db=1", false), ("--prefix=shop", false)] {
+        let (code, _, notes) = cluster.run(&["export", "--from", &backup, flag]);
+        assert!(code == 0 && notes.contains(create) == has_note, "{flag}: {notes}");
+    }
 
     let target = TestCluster::small();
     target.succeed(&["restore", &backup]);
     let mut redis = connect(&target, 0);
     assert_eq!(ask(&mut redis, "FT._LIST"), "all news shop");
     assert_eq!(ask(&mut redis, "FT.SEARCH all * NOCONTENT"), "1 shop/1");
+}
+
+#[test]
+fn search_without_results_explains_odd_field_names_and_rejected_documents() {
+    let cluster = TestCluster::small();
+    cluster.succeed(&["index", "create", "i", "--prefix=", "in-stock=tag", "price=numeric"]);
+    cluster.succeed(&["put", "k", r#"{"in-stock":"yes","price":"3"}"#, "--type=json"]);
+    let (code, _, error) = cluster.run(&["search", "i", "@in-stock:{yes}"]);
+    assert!(code != 0 && error.contains(r"the index has in\-stock, price"), "{error}");
+    cluster.wait_for("the cause of the missing result", || {
+        let (code, _, notes) = cluster.run(&["search", "i", r"@in\-stock:{yes}", "--table"]);
+        assert!(code == 0 && notes.contains("no matches"), "{notes}");
+        notes.contains(r#"rejects "k""#).then_some(())
+    });
 }
 
 #[test]

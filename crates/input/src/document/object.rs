@@ -81,11 +81,8 @@ fn key_of(object: &Object<'_>, wanted: &str) -> anyhow::Result<String> {
 }
 
 fn explain_missing_key(object: &Object<'_>, wanted: &str) -> anyhow::Error {
-    let has_objects = |json: &RawValue| {
-        json.get().strip_prefix('[').is_some_and(|rest| rest.trim_start().starts_with('{'))
-    };
-    let other_step = match object.fields().find(|(_, json)| has_objects(json)) {
-        Some((list, _)) => format!(
+    let other_step = match object.list_of_records() {
+        Some(list) => format!(
             "if the records are in `{0}`, import the output of `jq '.\"{0}\"' FILE`",
             excerpt(list)
         ),

@@ -64,7 +64,7 @@ impl SearchArgs {
         let response = self.index.target.send_with_retries(&self.request()).await?;
         let asks_for_table = self.table || !self.columns.is_empty();
         if asks_for_table || (stdout().is_terminal() && !self.json) {
-            self.print_table(&response.body)?;
+            self.print_table(&response.body).await?;
         } else {
             print_json(&response.body)?;
         }
@@ -95,7 +95,7 @@ impl SearchArgs {
         self.index.request(Method::POST, "/search").body(Value::Object(given).to_string())
     }
 
-    fn print_table(&self, body: &[u8]) -> Result<(), CommandError> {
+    async fn print_table(&self, body: &[u8]) -> Result<(), CommandError> {
         let results = Results::parse(body).context("invalid response")?;
         let shown = results.count();
         if shown > 0 && self.columns.is_empty() {
@@ -111,6 +111,7 @@ impl SearchArgs {
         }
         if results.total == 0 {
             warn("no matches");
+            self.index.name_rejected_key().await;
         } else if shown < results.total && self.vector.is_none() {
             warn(format!("{shown} of {} matches: see --limit and --offset", results.total));
         }

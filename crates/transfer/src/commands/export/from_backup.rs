@@ -6,7 +6,7 @@ use super::output::{Format, write_to};
 use super::page_file::PageFile;
 use super::row_sorter::{RowSorter, SortedRows};
 use super::rows::{Rows, page_number};
-use super::{BUFFER_BYTES, Progress, SPOOL_ERROR, Selection, libraries, write_line};
+use super::{BUFFER_BYTES, Progress, SPOOL_ERROR, Selection, indexes, libraries, write_line};
 use anyhow::{Context, ensure};
 use bytes::Bytes;
 use flotilla_api::http::{Item, write_document_item, write_item};
@@ -46,6 +46,7 @@ impl Selection {
                     && *bytes >= *scan.start
                     && (scan.end.is_empty() || *bytes < *scan.end)
             }
+            None if indexes::is_definition(key) => self.has_all_keys,
             None => self.has_libraries && key.internal_name(Purpose::Function).is_some(),
         }
     }
@@ -64,7 +65,8 @@ pub(super) async fn export(
         "the export would replace its backup: name another file"
     );
     write_to(path, format, async |out, shows_progress| {
-        Found::read(replay, selection, include_expired).await?.write(out, shows_progress).await
+        let found = Found::read(replay, selection, include_expired).await?;
+        found.write(selection, out, shows_progress).await
     })
     .await
 }
@@ -116,13 +118,21 @@ impl Found {
         Ok(Found { rows, pages: Rc::new(pages), passed_ms, include_expired })
     }
 
-    async fn write(mut self, out: &mut dyn Write, shows_progress: bool) -> anyhow::Result<()> {
+    async fn write(
+        mut self,
+        selection: &Selection,
+        out: &mut dyn Write,
+        shows_progress: bool,
+    ) -> anyhow::Result<()> {
         let mut out = BufWriter::with_capacity(BUFFER_BYTES, out);
         let mut progress = Progress::new(shows_progress);
         let mut functions = BTreeMap::new();
         let mut expired = 0u64;
         while let Some(row) = self.rows.next_row().context("cannot read a temporary file")? {
             match KeyHead::of_value(row.version, row.tag, &row.value, row.deadline).end() {
+                _ if indexes::is_definition(&row.key) => {
+                    indexes::name_one_of_backup(&row.key, row.value, selection)
+                }
                 _ if row.key.space().is_internal() => _ = functions.insert(row.key, row.value),
                 Some(Timestamp(end)) if end < self.passed_ms.start => {}
                 Some(Timestamp(end)) if end < self.passed_ms.end && !self.include_expired => {

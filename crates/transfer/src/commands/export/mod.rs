@@ -7,6 +7,7 @@
 mod collection;
 mod from_backup;
 mod gaps;
+mod indexes;
 mod libraries;
 mod output;
 mod page_file;
@@ -95,6 +96,8 @@ struct ExportFields {
 #[derive(Clone)]
 struct Selection {
     scans: Vec<ScanRequest>,
+    /// No prefix or range limits the scans.
+    has_all_keys: bool,
     has_libraries: bool,
 }
 
@@ -123,7 +126,8 @@ impl ExportArgs {
         let spaces = Space::databases().filter(|space| db.is_none_or(|db| db == *space));
         let scans: Vec<_> = spaces.map(|space| ScanRequest { space, ..request.clone() }).collect();
         let has_all_keys = [request.prefix, request.start, request.end].iter().all(Vec::is_empty);
-        let selection = Selection { scans, has_libraries: has_all_keys && db.is_none() };
+        let selection =
+            Selection { scans, has_all_keys, has_libraries: has_all_keys && db.is_none() };
         let file = file.filter(|file| file != Path::new("-"));
         if let Some(replay) = backup.open().await? {
             from_backup::export(replay, &selection, include_expired, file.as_deref(), format)
@@ -141,6 +145,9 @@ impl ExportArgs {
                 })
                 .await?
             }
+        }
+        if has_all_keys {
+            indexes::name_those_of_cluster(&client, &selection).await;
         }
         if skip_damaged {
             report_gaps(&client, selection.scans).await?;
