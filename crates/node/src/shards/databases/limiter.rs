@@ -39,7 +39,7 @@ pub(crate) struct Limiter {
     is_allowance_stale: bool,
     slots: Option<Slots>,
     factor: LimitFactor,
-    /// The bytes that the shard had when its slots changed, and until when it may keep them.
+    /// The bytes of the shard's keys when its slots changed, and until when it may keep them.
     kept: (u64, Instant),
     /// As of the last applied entry.
     pub(super) usage: DatabaseUsage,
@@ -119,14 +119,16 @@ impl Limiter {
         self.brake.tick([disk_rate, around.backup_rate], now);
     }
 
-    /// The keys that arrive with new slots do not count as surplus.
+    /// The keys that arrive with new slots do not count as surplus. Nor do their index rows, which
+    /// can follow later. `bytes` includes those rows.
     pub(super) fn note_slots(&mut self, slots: Option<Slots>, bytes: u64, now: Instant) {
         if std::mem::replace(&mut self.slots, slots) != slots {
-            self.kept = (bytes, now + RESHARDING_TIME);
+            self.kept = (self.bytes_of_keys, now + RESHARDING_TIME);
         }
         let (kept_bytes, until) = self.kept;
         if self.granted_at < until {
-            self.allowance.bytes = self.allowance.bytes.max(kept_bytes);
+            let index_bytes = bytes.saturating_sub(self.bytes_of_keys);
+            self.allowance.bytes = self.allowance.bytes.max(kept_bytes + index_bytes);
         }
     }
 
@@ -312,4 +314,28 @@ fn moved_bytes(transaction: &Transaction, database: Space) -> u64 {
         }
     }
     if is_move { bytes } else { 0 }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::context;
+
+    #[test]
+    fn index_rows_of_new_slots_are_no_surplus_but_new_keys_are() {
+        let cx = context();
+        let limit = Limit { bytes_max: 1_000, is_cache: true };
+        let mut limiter = Limiter::new(Space::DEFAULT, limit, 0, &cx);
+        limiter.allowance = Allowance { bytes: 1_000, is_full: true, ..Allowance::default() };
+        let mut has_surplus = |bytes_of_keys, index_bytes| {
+            let bytes = bytes_of_keys + index_bytes;
+            limiter.bytes_of_keys = bytes_of_keys;
+            limiter.note_slots(Some(Slots::ALL), bytes, cx.now.instant);
+            limiter.note_applied(DatabaseUsage { bytes, ..DatabaseUsage::default() }, LogIndex(1));
+            limiter.surplus() > 0
+        };
+        assert!(!has_surplus(2_000, 1_000));
+        assert!(!has_surplus(2_000, 6_000));
+        assert!(has_surplus(2_100, 6_300));
+    }
 }

@@ -232,8 +232,8 @@ impl Shards {
         let mut has_room = false;
         for limiter in &mut limiters {
             let usage = replica.usage_of(limiter.database);
-            limiter.note_slots(replica.ownership().slots, usage.bytes, cx.now.instant);
             limiter.bytes_of_keys = replica.without_index_rows(limiter.database, usage.bytes);
+            limiter.note_slots(replica.ownership().slots, usage.bytes, cx.now.instant);
             has_room |= limiter.note_applied(usage, replica.applied().index());
             let chore = Chore::Evict(limiter.database);
             if !is_stuck
