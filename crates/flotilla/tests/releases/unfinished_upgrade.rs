@@ -99,6 +99,7 @@ fn commands_from_redis_8_are_listed_and_accepted_only_after_the_upgrade() {
             "MSETEX 1 {n}k 1",
             "INCREX {n}k",
             "SET {n}k 1 IFNE 1",
+            "SET {n}k 1 IFEQ 1 IFEQ 1",
             "XADD {n}s NOMKSTREAM KEEPREF * f v",
             "XTRIM {n}s MAXLEN 1 ACKED",
             "XDELEX {n}s IDS 1 1",

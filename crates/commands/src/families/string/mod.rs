@@ -92,6 +92,7 @@ struct Options<'a> {
     condition: Condition,
     /// With the value or digest after its option.
     comparison: Option<(Comparison, &'a Bytes)>,
+    repeats_comparison: bool,
     returns_old: bool,
     /// `KEEPTTL` or `PERSIST`.
     has_ttl_flag: bool,
@@ -121,6 +122,7 @@ impl<'a> Options<'a> {
                 _ if let Some(comparison) = Comparison::of_option(word)
                     && options.comparison.is_none_or(|(earlier, _)| earlier == comparison) =>
                 {
+                    options.repeats_comparison = options.comparison.is_some();
                     options.comparison = Some((comparison, words.next().ok_or_else(syntax_error)?));
                 }
                 _ => return Err(syntax_error()),
@@ -189,7 +191,8 @@ fn set_in_call(cx: &mut Context, arguments: &Arguments) -> Result<Value, Stop> {
 
 fn has_newer_comparison(arguments: &[Bytes]) -> bool {
     let options = Options::parse(&arguments[2..], "keepttl").unwrap_or_default();
-    options.comparison.is_some_and(|(comparison, _)| comparison != Comparison::Equal)
+    options.repeats_comparison
+        || options.comparison.is_some_and(|(comparison, _)| comparison != Comparison::Equal)
 }
 
 fn setnx(arguments: &Arguments) -> ParseResult {
