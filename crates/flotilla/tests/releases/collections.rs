@@ -1,6 +1,6 @@
 //! Databases, collections and scripts in directories, backups and exports.
 
-use super::{RELEASE_03, RELEASE_04, RELEASE_05, RELEASE_06, current_binary, replicas};
+use super::{RELEASE_03, RELEASE_04, RELEASE_05, RELEASE_06, RELEASE_07, current_binary, replicas};
 use crate::cluster::TestCluster;
 use crate::redis::Redis;
 use flotilla_api::redis::Value;
@@ -26,7 +26,9 @@ pub(crate) fn start_with(cluster: &mut TestCluster, binary: &Path) -> Redis {
 #[test]
 #[ignore = "long"]
 fn directory_backup_and_export_with_all_types_open_whole() {
-    for release in ["level-2", RELEASE_03, "level-3", RELEASE_04, RELEASE_05, RELEASE_06] {
+    for release in
+        ["level-2", RELEASE_03, "level-3", RELEASE_04, RELEASE_05, RELEASE_06, RELEASE_07]
+    {
         assert_opens_whole(TestCluster::unpack(release, "one-types"));
     }
 }

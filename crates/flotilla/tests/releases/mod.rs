@@ -29,8 +29,7 @@ const RELEASE_03: &str = "0.3.0";
 const RELEASE_04: &str = "0.4.0";
 const RELEASE_05: &str = "0.5.0";
 const RELEASE_06: &str = "0.6.0";
-/// The format level of release 0.6.0.
-const LEVEL_06: u32 = 5;
+const RELEASE_07: &str = "0.7.0";
 const NEWEST_LEVEL: u32 = Formats::SUPPORTED.max;
 
 fn current_source() -> PathBuf {

@@ -2,8 +2,8 @@
 //! metrics and Redis commands. None may disappear.
 
 use super::{
-    RELEASE_01, RELEASE_02, RELEASE_03, RELEASE_04, RELEASE_05, RELEASE_06, current_binary,
-    current_source, fixtures,
+    RELEASE_01, RELEASE_02, RELEASE_03, RELEASE_04, RELEASE_05, RELEASE_06, RELEASE_07,
+    current_binary, current_source, fixtures,
 };
 use crate::cluster::TestCluster;
 use serde_json::Value;
@@ -21,7 +21,9 @@ const UNUSED_CODE: &str = r#"error problem+json.code = "not_member""#;
 fn no_name_of_an_earlier_release_has_disappeared() {
     let current = collect(current_binary(), &current_source());
     let mut missing = Vec::new();
-    for release in [RELEASE_01, RELEASE_02, RELEASE_03, RELEASE_04, RELEASE_05, RELEASE_06] {
+    for release in
+        [RELEASE_01, RELEASE_02, RELEASE_03, RELEASE_04, RELEASE_05, RELEASE_06, RELEASE_07]
+    {
         let listed = fs::read_to_string(fixtures(release).join("names.txt")).expect("a list");
         assert!(listed.lines().count() > 500);
         let lost = listed.lines().filter(|name| {

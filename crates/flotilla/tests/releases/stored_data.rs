@@ -2,8 +2,8 @@
 
 use super::content::{Content, Preserved};
 use super::{
-    LEVEL_06, NEWEST_LEVEL, RELEASE_01, RELEASE_02, RELEASE_03, RELEASE_04, RELEASE_05, RELEASE_06,
-    archive, current_binary, replicas,
+    NEWEST_LEVEL, RELEASE_01, RELEASE_02, RELEASE_03, RELEASE_04, RELEASE_05, RELEASE_06,
+    RELEASE_07, archive, current_binary, replicas,
 };
 use crate::cluster::TestCluster;
 
@@ -74,6 +74,7 @@ fn single_node_since_04_opens_whole() {
     assert_fixtures_open(RELEASE_04, &["one-stopped", "one-killed"]);
     assert_fixtures_open(RELEASE_05, &["one-stopped", "one-killed"]);
     assert_fixtures_open(RELEASE_06, &["one-stopped", "one-killed"]);
+    assert_fixtures_open(RELEASE_07, &["one-stopped", "one-killed"]);
 }
 
 #[test]
@@ -82,6 +83,7 @@ fn three_nodes_since_04_open_whole() {
     assert_fixtures_open(RELEASE_04, &["three-stopped", "three-killed"]);
     assert_fixtures_open(RELEASE_05, &["three-stopped", "three-killed"]);
     assert_fixtures_open(RELEASE_06, &["three-stopped", "three-killed"]);
+    assert_fixtures_open(RELEASE_07, &["three-stopped", "three-killed"]);
 }
 
 #[test]
@@ -155,7 +157,8 @@ fn directory_keeps_its_marker_and_its_log_format_until_the_upgrade_ends() {
         (RELEASE_03, 2),
         (RELEASE_04, 3),
         (RELEASE_05, 4),
-        (RELEASE_06, LEVEL_06),
+        (RELEASE_06, 5),
+        (RELEASE_07, 6),
     ];
     for (release, level) in releases {
         let mut cluster = TestCluster::unpack(release, "one-killed");
@@ -196,9 +199,11 @@ fn exports_and_backups_load_whole() {
         (RELEASE_04, "import", "export.ndjson", Preserved::Deadlines),
         (RELEASE_05, "import", "export.ndjson", Preserved::Deadlines),
         (RELEASE_06, "import", "export.ndjson", Preserved::Deadlines),
+        (RELEASE_07, "import", "export.ndjson", Preserved::Deadlines),
         (RELEASE_04, "restore", "all.backup", Preserved::Versions),
         (RELEASE_05, "restore", "all.backup", Preserved::Versions),
         (RELEASE_06, "restore", "all.backup", Preserved::Versions),
+        (RELEASE_07, "restore", "all.backup", Preserved::Versions),
     ] {
         let source = TestCluster::unpack(release, "one-killed");
         let mut cluster = TestCluster::new(1);

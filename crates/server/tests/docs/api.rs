@@ -41,6 +41,7 @@ fn examples_of_earlier_releases_keep_their_status() {
         include_str!("examples/0.4.0.txt"),
         include_str!("examples/0.5.0.txt"),
         include_str!("examples/0.6.0.txt"),
+        include_str!("examples/0.7.0.txt"),
     ] {
         with_server(async |server| {
             let commands = curl_commands(examples);
