@@ -3,10 +3,7 @@
 
 use super::loader::{Loader, is_conflict, last_reachable, verify};
 use super::splits::split_if_empty;
-use super::{
-    RestoreArgs, STALL_TIME_MAX, check_feature, inspection, serves_no_keys, standby,
-    without_archive,
-};
+use super::{RestoreArgs, STALL_TIME_MAX, inspection, serves_no_keys, standby, without_archive};
 use crate::backup::progress_bar;
 use crate::points::{find, format_time};
 use crate::record;
@@ -19,7 +16,7 @@ use flotilla_console::output::{print_line, warn};
 use flotilla_console::resume::interruption;
 use flotilla_console::{CommandError, clock};
 use flotilla_feed::archive::ArchiveError::{Damaged, Forked, Missing, UnknownFormat, Unreadable};
-use flotilla_feed::archive::{Archive, ArchiveError, LOG_DIRECTORY, Point, Unpacker};
+use flotilla_feed::archive::{Archive, ArchiveError, LOG_DIRECTORY, Point};
 use flotilla_feed::{End, Phase, Progress};
 use flotilla_protocol::counts::KeyCount;
 use flotilla_protocol::status::{ArchiveRole, ClusterStatus};
@@ -62,7 +59,7 @@ pub(super) async fn run(args: &RestoreArgs) -> Result<ExitCode, CommandError> {
     }
     let retry_for = if options.follow { Duration::MAX } else { args.retry_for };
     let nodes = Failover::new(&args.target, STALL_TIME_MAX, retry_for).await?;
-    let loader = Loader { unpacker: Unpacker::new(&archive.0), archive, nodes };
+    let loader = Loader::new(archive, nodes);
     let interruption = interruption()?;
     if options.follow {
         return tokio::select! {
@@ -250,7 +247,7 @@ impl PointRestore<'_> {
         let archive = &self.loader.archive;
         let mut plan = archive.plan(progress, point).await?;
         let bytes = verify(archive, &mut plan).await?;
-        check_feature(&mut self.loader.nodes, plan.newest_feature).await?;
+        self.loader.check_features(&plan).await?;
         if let Some(sizes) = &plan.sizes {
             split_if_empty(&self.loader.nodes, sizes, self.args.shard_bytes_max).await;
         }

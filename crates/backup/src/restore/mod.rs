@@ -16,7 +16,7 @@ use crate::record::STATUS_PATH;
 use crate::settings::StoredLimit;
 use crate::store::location::{Kind, source_kind};
 use crate::store::s3_path;
-use anyhow::{Context, anyhow, ensure};
+use anyhow::{Context, anyhow};
 use clap::Args;
 use flotilla_api::ErrorCode;
 use flotilla_api::http::{RESTORED_HEADER, parse_duration};
@@ -100,7 +100,11 @@ impl RestoreArgs {
             feature = source.newest_feature;
         }
         let mut nodes = Failover::new(&self.target, STALL_TIME_MAX, self.retry_for).await?;
-        check_feature(&mut nodes, feature).await?;
+        if let Some(feature) = feature
+            && !feature.is_allowed_at(format_level(&mut nodes).await?)
+        {
+            return Err(anyhow!(feature.refusal("this backup")).into());
+        }
         self.target.warn_about_caches(None).await;
         match &sizes {
             Some(sizes) => splits::split_if_empty(&nodes, sizes, self.shard_bytes_max).await,
@@ -201,14 +205,6 @@ impl RestoreArgs {
 async fn finished_restore(nodes: &Failover) -> Option<Timestamp> {
     let progress = loader::read_progress(&mut nodes.fork()).await.ok()??;
     (progress.phase == Phase::Done).then_some(progress.began)
-}
-
-/// The cluster itself refuses a newer row only when it arrives, and then stays closed.
-async fn check_feature(nodes: &mut Failover, feature: Option<Feature>) -> anyhow::Result<()> {
-    if let Some(feature) = feature {
-        ensure!(feature.is_allowed_at(format_level(nodes).await?), feature.refusal("this backup"));
-    }
-    Ok(())
 }
 
 /// Earlier releases do not name it. For those, this is an upper bound.

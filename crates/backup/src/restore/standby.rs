@@ -5,7 +5,7 @@ use super::archive::add_advice;
 use super::delay::Delay;
 use super::loader::{Loader, is_conflict, verify};
 use super::splits::split_if_empty;
-use super::{RestoreArgs, check_feature, serves_no_keys};
+use super::{RestoreArgs, serves_no_keys};
 use crate::backup::progress_bar;
 use crate::points::{format_time, point_event};
 use crate::record::{self, Level, RECORD_INTERVAL, late_after_ms, name_of};
@@ -203,7 +203,7 @@ impl Standby<'_> {
             1 if plan.sizes.is_none() => ProgressBar::hidden(),
             _ => progress_bar(Some(verify(archive, &mut plan).await?), "loading"),
         };
-        check_feature(&mut self.loader.nodes, plan.newest_feature).await?;
+        self.loader.check_features(&plan).await?;
         if let Some(sizes) = &plan.sizes {
             split_if_empty(&self.loader.nodes, sizes, self.args.shard_bytes_max).await;
         }

@@ -42,9 +42,8 @@ impl Outdated {
 }
 
 impl<F: Files> Archive<F> {
-    /// Verifies the files, and finds their outdated rows, their sizes and their newest feature. A
-    /// cluster that began with an incomplete plan would be stuck between two points. Reports the
-    /// size of each file.
+    /// Verifies the files, and finds their outdated rows and their sizes. A cluster that began with
+    /// an incomplete plan would be stuck between two points. Reports the size of each file.
     pub async fn prepare(
         &self,
         plan: &mut Plan,
@@ -54,7 +53,6 @@ impl<F: Files> Archive<F> {
         let needed = plan.loaded + 1..=target.map_or(0, FileName::ordinal);
         let mut outdated = Outdated::default();
         let mut sizes = plan.sizes.as_ref().map(|_| SlotSizes::default());
-        let mut newest_feature = None;
         let mut unpacker = Unpacker::for_keys(&self.0);
         let survey = async |file: ArchiveFile| {
             on_file(file.bytes);
@@ -66,7 +64,6 @@ impl<F: Files> Archive<F> {
             let mut note = |block| {
                 if is_needed {
                     outdated.note(name, &block);
-                    newest_feature = block.newest_feature_besides(newest_feature);
                 }
                 if let Some(sizes) = &mut sizes {
                     sizes.note(&block);
@@ -76,7 +73,6 @@ impl<F: Files> Archive<F> {
         };
         self.verify(plan, survey).await?;
         plan.sizes = sizes;
-        plan.newest_feature = newest_feature;
         match plan.restore_with_target.take() {
             // For a small gain, an interrupted restore should rather be free to end earlier.
             Some(_) if outdated.repeated_bytes <= outdated.new_bytes => return Ok(()),

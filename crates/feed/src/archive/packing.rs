@@ -194,7 +194,7 @@ impl Unpacker {
     }
 
     /// It is quicker, but an edited row has only its key and a usual size.
-    pub(super) fn for_keys(files: &impl Files) -> Unpacker {
+    pub fn for_keys(files: &impl Files) -> Unpacker {
         Unpacker { keys: Some(Vec::new()), ..Unpacker::new(files) }
     }
 

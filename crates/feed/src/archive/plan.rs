@@ -10,7 +10,7 @@ use super::{Archive, ArchiveError, FileName, Files, Header, Point};
 use super::{ArchiveFile, Outdated};
 use crate::SlotSizes;
 use crate::restore::{Phase, Progress};
-use flotilla_types::{Feature, Timestamp};
+use flotilla_types::Timestamp;
 use futures_util::StreamExt;
 
 /// Within these limits, a number with a target still shows its archive.
@@ -31,8 +31,6 @@ pub struct Plan {
     pub files: Vec<FileName>,
     /// Only for a restore that has not begun. [`Archive::prepare`] fills it.
     pub sizes: Option<SlotSizes>,
-    /// Of the files that the cluster lacks. [`Archive::prepare`] finds it.
-    pub newest_feature: Option<Feature>,
 }
 
 impl Plan {
@@ -143,7 +141,6 @@ impl<F: Files> Archive<F> {
             restore_with_target: (may_choose && is_valid).then_some(with_target),
             outdated: Outdated::default(),
             sizes,
-            newest_feature: None,
             loaded,
             files,
         })

@@ -119,25 +119,51 @@ fn node_backup_and_export_open_whole() {
 }
 
 #[test]
-fn archive_with_documents_does_not_close_a_cluster_whose_upgrade_is_open() {
-    let (recorded, _) = start_recorded();
-    let archive = recorded.path("archive");
-    let mut command = Command::new(current_binary());
-    command.args(["backup", "--follow", "--interval=1s", "--endpoint", &recorded.endpoints()]);
-    command.arg(&archive);
-    let mut backup = Follower::start(command, &recorded.path("backup-log")).expect("it runs");
-    crate::block_on(backup.catch_up(crate::WAIT_MAX)).expect("a point");
-    drop(backup);
+fn archive_with_documents_traps_no_cluster_whose_upgrade_is_open() {
+    let mut primary = TestCluster::new(1);
+    let mut source = start_with(&mut primary, current_binary());
+    let archive = primary.path("archive").display().to_string();
+    let follow = |cluster: &TestCluster, words: &[&str]| {
+        let mut command = Command::new(current_binary());
+        command.args(words).args([&archive, "--follow", "--endpoint", &cluster.endpoints()]);
+        Follower::start(command, &cluster.path("follower")).expect("it runs")
+    };
+    let mut backup = follow(&primary, &["backup", "--interval=1s"]);
+    let mut store = |line| {
+        source.run(line);
+        crate::block_on(backup.catch_up(crate::WAIT_MAX)).expect("a point");
+    };
+    let start_empty = || {
+        let mut cluster = TestCluster::unpack(RELEASE_06, "one-types");
+        let mut redis = start_with(&mut cluster, current_binary());
+        redis.run("FLUSHALL");
+        (cluster, redis)
+    };
+    // Returns the time in the advice.
+    let refuse = |cluster: &TestCluster, flag| {
+        let (code, output) =
+            cluster.try_command(current_binary(), &format!("restore {archive} {flag}"));
+        assert!(code == 1 && output.contains("needs format level 6"), "{flag}: {output}");
+        output.trim_end().rsplit_once("--at ").unwrap_or_else(|| panic!("{output}")).1.to_owned()
+    };
 
-    let mut cluster = TestCluster::unpack(RELEASE_06, "one-types");
-    let mut redis = start_with(&mut cluster, current_binary());
-    redis.run("FLUSHALL");
+    store("SET first 1");
+    let (standby, mut promoted) = start_empty();
+    let mut loader = follow(&standby, &["restore"]);
+    crate::block_on(loader.catch_up(crate::WAIT_MAX)).expect("a loaded point");
+    drop(loader);
+    store("SET second 2");
+    store("JSON.SET document $ 3");
+
+    let (empty, mut redis) = start_empty();
     for flag in ["--archive", "--follow"] {
-        let line = format!("restore {} {flag}", archive.display());
-        let (code, output) = cluster.try_command(current_binary(), &line);
-        assert!(code == 1 && output.contains("needs format level 6"), "{line}: {output}");
-        assert_eq!(redis.try_run("DBSIZE"), Value::Integer(0), "{line}");
+        refuse(&empty, flag);
+        assert_eq!(redis.try_run("DBSIZE"), Value::Integer(0), "{flag}");
     }
+    refuse(&standby, "--follow");
+    let time = refuse(&standby, "--promote");
+    standby.command_of(current_binary(), &format!("restore {archive} --promote --at {time}"));
+    assert_eq!(promoted.run("DBSIZE"), Value::Integer(2));
 }
 
 #[test]
