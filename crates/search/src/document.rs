@@ -154,8 +154,11 @@ impl Document {
         }
     }
 
-    pub(crate) fn has_field_due_at(&self, time: Timestamp) -> bool {
-        let Stored::Hash(hash) = &self.stored else { return false };
-        hash.first_deadline.is_some_and(|first| first <= time)
+    /// `None` unless it is a hash with a field that has expired by then.
+    pub(crate) fn without_fields_due_at(&self, time: Timestamp) -> Option<Document> {
+        let Stored::Hash(Hash { fields, deadlines }) = &self.stored else { return None };
+        let due = deadlines.partition_point(|deadline| *deadline <= time);
+        let rest = || Hash { fields: fields[due..].to_vec(), deadlines: deadlines[due..].to_vec() };
+        (due > 0).then(|| Document::of_hash(rest()))
     }
 }

@@ -30,7 +30,8 @@ impl WantedPage {
 pub(crate) struct Hash {
     /// Names and values, in the order of `HGETALL`.
     pub(crate) fields: Vec<(Bytes, Bytes)>,
-    pub(crate) first_deadline: Option<Timestamp>,
+    /// Those of the first fields, in ascending order. The others have none.
+    pub(crate) deadlines: Vec<Timestamp>,
 }
 
 pub(crate) enum ReadHash {
@@ -50,7 +51,7 @@ pub(crate) fn read<E>(
         return Ok(ReadHash::Invalid);
     }
     let pages = Pages::of(tag, head);
-    let mut hash = Hash { fields: Vec::new(), first_deadline: None };
+    let mut hash = Hash { fields: Vec::new(), deadlines: Vec::new() };
     let mut wanted = Vec::new();
     // The second tree has the fields with a deadline. The third is only an index of the second.
     for (position, root) in roots.into_iter().enumerate().take(2).rev() {
@@ -73,9 +74,8 @@ pub(crate) fn read<E>(
                     let Some(name) = entry.key.get(name_start..) else {
                         return Ok(ReadHash::Invalid);
                     };
-                    if has_deadlines && hash.first_deadline.is_none() {
-                        let deadline = entry.key.first_chunk().map(|ms| u64::from_be_bytes(*ms));
-                        hash.first_deadline = deadline.map(Timestamp);
+                    if has_deadlines && let Some(ms) = entry.key.first_chunk() {
+                        hash.deadlines.push(Timestamp(u64::from_be_bytes(*ms)));
                     }
                     hash.fields.push((page.slice_ref(name), page.slice_ref(value)));
                 }

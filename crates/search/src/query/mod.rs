@@ -158,20 +158,6 @@ impl Query {
         if lacks_vector { Verdict::Mismatch } else { Verdict::Match }
     }
 
-    /// Whether the document could match once it has lost some of its fields.
-    pub(crate) fn may_match_with_less(&self, fields: &Fields) -> bool {
-        self.may_hold_with_less(&self.root, fields)
-    }
-
-    fn may_hold_with_less(&self, node: &Node, fields: &Fields) -> bool {
-        match node {
-            Node::And(nodes) => nodes.iter().all(|node| self.may_hold_with_less(node, fields)),
-            Node::Or(nodes) => nodes.iter().any(|node| self.may_hold_with_less(node, fields)),
-            Node::Not(_) | Node::Missing(_) => true,
-            _ => self.holds(node, fields),
-        }
-    }
-
     /// That of the nearest vector in the field. `None` if it has none.
     pub(crate) fn distance(&self, position: usize, fields: &Fields) -> Option<f64> {
         let Distance { field, format, vector, .. } = &self.distances[position];

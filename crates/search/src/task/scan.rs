@@ -275,10 +275,12 @@ impl<R: Rows> Scanner<'_, '_, R> {
         let Some(document) = self.run.read_next(key, head.tag, value)? else { return Ok(false) };
         let fields = Fields::new(search.schema, &document);
         let scanned = &mut self.scanned;
-        let is_due = document.has_field_due_at(self.scan.requested_at);
+        let purged = document.without_fields_due_at(self.scan.requested_at);
+        let matches =
+            |rest| search.query.judge(&Fields::new(search.schema, rest)) == Verdict::Match;
         match search.query.judge(&fields) {
-            // No index row proposes a key for a negation, so such a key is always a candidate.
-            Verdict::Mismatch if is_due && search.query.may_match_with_less(&fields) => {
+            // A negation proposes no index rows, so a key that it will match is a candidate now.
+            Verdict::Mismatch | Verdict::Rejected if purged.as_ref().is_some_and(matches) => {
                 self.due.push(key.clone());
             }
             Verdict::Mismatch => {}
@@ -289,7 +291,7 @@ impl<R: Rows> Scanner<'_, '_, R> {
             Verdict::Match if head.is_expired(self.scan.checked_until) => {
                 return Err(Stop::Conflict);
             }
-            Verdict::Match if is_due => self.due.push(key.clone()),
+            Verdict::Match if purged.is_some() => self.due.push(key.clone()),
             Verdict::Match => {
                 scanned.matches += 1;
                 match &self.scan.output {

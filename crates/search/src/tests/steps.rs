@@ -74,7 +74,7 @@ fn match_with_an_expired_field_must_be_purged() {
 }
 
 #[test]
-fn key_that_may_match_without_its_expired_field_must_be_purged() {
+fn key_that_matches_without_its_expired_field_must_be_purged() {
     let mut store = MemoryStore::new(CallLimits::default());
     store.run("HSET a t red u 1");
     store.run("HPEXPIRE a 100 FIELDS 1 t");
@@ -87,6 +87,7 @@ fn key_that_may_match_without_its_expired_field_must_be_purged() {
         ("@u==2 | -@t:{red}", true),
         ("@u==2 ismissing(@t)", false),
         ("@t:{blue}", false),
+        ("-@u==1", false),
     ] {
         let scan = Scan { requested_at: Timestamp(store.now().0 + 100), ..scan_step() };
         let answer = index.run(&index.shards[0], &[query.into()], Step::Scan(scan)).unwrap();
