@@ -67,7 +67,11 @@ fn search_prints_a_table_on_a_terminal() {
         on_terminal(&cluster, "search bikes --vector 1,0.5 --limit 1 --columns about"),
         "KEY     DISTANCE  about\nbike:1  0.25      Folds\n"
     );
-    assert_eq!(on_terminal(&cluster, "search bikes nothing"), "flotilla: no matches\n");
+    assert_eq!(
+        on_terminal(&cluster, "search bikes nothing"),
+        "flotilla: no matches\nflotilla: the index \"bikes\" rejects \"bike:4\": a value does not \
+         fit the NUMERIC field `price`\n"
+    );
     assert!(on_terminal(&cluster, "search bikes --json").starts_with("{\"total\":3,"));
 
     let long = "é".repeat(70_000);

@@ -2,7 +2,7 @@
 
 use super::Selection;
 use bytes::Bytes;
-use flotilla_api::printable::shell_word;
+use flotilla_api::printable::{message, shell_word};
 use flotilla_client::Client;
 use flotilla_console::output::warn;
 use flotilla_protocol::status::ClusterStatus;
@@ -36,7 +36,7 @@ pub(super) fn name_one_of_backup(key: &Key, row: Bytes, selection: &Selection) {
     match Definition::decode(key, row) {
         Ok(index) if selection.has_whole(index.database.number()) => {
             let words = std::iter::once(&index.name).chain(&index.words);
-            let words = words.map(|word| shell_word(&String::from_utf8_lossy(word)));
+            let words = words.map(|word| quote(word));
             warn(format!(
                 "left out an index: create it with `redis-cli -n {} FT.CREATE {}`",
                 index.database.number(),
@@ -45,5 +45,24 @@ pub(super) fn name_one_of_backup(key: &Key, row: Bytes, selection: &Selection) {
         }
         Ok(_) => {}
         Err(error) => warn(format!("left out an index that this release cannot read: {error}")),
+    }
+}
+
+/// Bytes that a message cannot show get the escapes of Bash.
+fn quote(word: &[u8]) -> String {
+    match str::from_utf8(word) {
+        Ok(text) if message(text) == text => shell_word(text),
+        _ => format!("$'{}'", word.escape_ascii()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn quoted_words_keep_their_bytes() {
+        let quoted = [&b"TAG"[..], b"$.a b", b"\t", b"\xff':"].map(quote);
+        assert_eq!(quoted, ["TAG", "'$.a b'", r"$'\t'", r"$'\xff\':'"]);
     }
 }
