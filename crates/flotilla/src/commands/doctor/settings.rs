@@ -155,6 +155,14 @@ fn full_nodes(facts: &Facts) -> impl Iterator<Item = Finding> {
     })
 }
 
+/// The status lacks the Sentinel of a node that has not reported since the others have started. On
+/// a shared host, the port of another node does not tell it.
+fn likely_sentinel(redis: &str, model: &NodeFacts) -> Option<String> {
+    let (host, _) = redis.rsplit_once(':')?;
+    let (other_host, port) = model.setting(SENTINEL)?.rsplit_once(':')?;
+    (other_host != host).then(|| format!("{host}:{port}"))
+}
+
 /// How to start a node in the place of a lost one, with the settings of the others.
 pub(super) fn replacement(name: &str, facts: &Facts) -> Option<String> {
     let lost = facts.status.node(name)?;
@@ -168,12 +176,13 @@ pub(super) fn replacement(name: &str, facts: &Facts) -> Option<String> {
     if !["", "default"].contains(&lost.zone.as_str()) {
         add("zone", &lost.zone);
     }
-    for (flag, address) in [("resp-addr", &lost.resp), ("sentinel-addr", &lost.sentinel)] {
+    let sentinel = lost.sentinel.clone().or_else(|| likely_sentinel(lost.resp.as_ref()?, model));
+    for (flag, address) in [("resp-addr", &lost.resp), ("sentinel-addr", &sentinel)] {
         if let Some(address) = address {
             add(flag, address);
         }
     }
-    let has_sentinel = lost.sentinel.is_some();
+    let has_sentinel = sentinel.is_some();
     add("join", seed);
     let names = SHARED_SETTINGS.iter().map(|(name, _)| *name);
     let names = names.filter(|name| has_sentinel || !name.starts_with("sentinel"));
@@ -186,7 +195,6 @@ pub(super) fn replacement(name: &str, facts: &Facts) -> Option<String> {
         let command = format!("{command} --join-token TOKEN");
         format!("get a TOKEN with `flotilla cluster join-token`, and run `{command}`")
     };
-    // The control leader may have had no report of the lost node.
     let lacks_sentinel = !has_sentinel && lost.resp.is_some() && model.setting(SENTINEL).is_some();
     let missing = if lacks_sentinel { "its --sentinel-addr and " } else { "" };
     Some(format!(
