@@ -11,7 +11,7 @@ use crate::progress::log;
 use crate::redis_client::{Credentials, RedisClient};
 use crate::scenario::archive::{CA_FILE, kill_all};
 use crate::slow_disk::calls::{Call, SlowCalls};
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use flotilla_client::Authorities;
 use flotilla_local_cluster::NodeSpec;
 use flotilla_local_cluster::cluster::Cluster;
@@ -31,6 +31,8 @@ use tokio::time::sleep;
 
 const SENTINEL_PORT: u16 = 26379;
 const FIRST_NODES: usize = 3;
+/// Each split has four phases, and each move five.
+const GROWTH_STEPS_MAX: usize = 500;
 const BETWEEN_ZONES: Shape = Shape::round_trip_ms(1);
 
 /// The fields are in the order in which they must be dropped.
@@ -163,17 +165,27 @@ impl<'a> Site<'a> {
     ) -> anyhow::Result<()> {
         let options = &self.context.options;
         for _ in FIRST_NODES..options.nodes {
-            self.add_node(None).await?;
+            let address = self.start_node().await?;
+            self.outages.end(address, now_ms());
             set_addresses(self.cluster.redis_addresses());
         }
         self.processes.replace(self.cluster.process_ids());
         let is_spread = |status: &ClusterStatus| {
             status.is_settled() && status.members().all(|node| node.replicas > 0)
         };
+        // A node sends one shard at a time, so the time limit is that of each step.
         let mut operator = self.cluster.operator();
-        let status = operator.wait_until(options.settle_time_max, is_spread);
-        log(format!("{} nodes have {} shards", options.nodes, status.await?.shards.len()));
-        Ok(())
+        let mut step = String::new();
+        for _ in 0..GROWTH_STEPS_MAX {
+            let has_advanced = |status: &_| is_spread(status) || growth_step(status) != step;
+            let status = operator.wait_until(options.settle_time_max, has_advanced).await?;
+            step = growth_step(&status);
+            log(format!("{} nodes have {step}", options.nodes));
+            if is_spread(&status) {
+                return Ok(());
+            }
+        }
+        bail!("the cluster has not spread after {GROWTH_STEPS_MAX} steps: {step}")
     }
 
     async fn choose_victim(&mut self, fault: Fault) -> anyhow::Result<usize> {
@@ -280,7 +292,8 @@ impl<'a> Site<'a> {
         poll(self.context.options.settle_time_max, POLL_INTERVAL, ask).await
     }
 
-    async fn add_node(&mut self, dead_node: Option<&str>) -> anyhow::Result<()> {
+    /// Returns its Redis address when it is ready, perhaps without any replica.
+    async fn start_node(&mut self) -> anyhow::Result<SocketAddr> {
         self.names_used += 1;
         let machine = self.vacant.pop_front().expect("one machine is vacant");
         let mut spec = self.machines[machine].clone();
@@ -289,17 +302,20 @@ impl<'a> Site<'a> {
         spec.output = spec.data_dir.with_extension("output");
         spec.flags.extend(self.cluster.secure_flags().await?);
         let address = spec.resp.expect("each machine has a Redis address");
-        let is_compact = dead_node.is_none() && self.cluster.operator().view().await?.compact;
         self.cluster.add(spec)?;
+        self.cluster.wait_all_ready().await?;
+        Ok(address)
+    }
+
+    async fn add_node(&mut self, dead_node: Option<&str>) -> anyhow::Result<()> {
+        // A compact cluster gives the node no replica until another one leaves or joins.
+        let stays_empty = dead_node.is_none() && self.cluster.operator().view().await?.compact;
+        let address = self.start_node().await?;
         if let Some(name) = dead_node {
-            self.cluster.wait_all_ready().await?;
             self.request_removal(name, "?force=true").await?;
         }
-        if is_compact {
-            // It gives the node no replica until another one leaves or joins.
-            self.cluster.wait_all_ready().await?;
-        } else {
-            self.cluster.launch_missing().await?;
+        if !stays_empty {
+            self.cluster.wait_settled().await?;
         }
         self.outages.end(address, now_ms());
         Ok(())
@@ -333,4 +349,11 @@ impl<'a> Site<'a> {
     pub(super) fn memory_kills(&self) -> anyhow::Result<u64> {
         self.cgroups.iter().map(Cgroup::kills).sum()
     }
+}
+
+/// Changes whenever a split or a move reaches its next phase.
+fn growth_step(status: &ClusterStatus) -> String {
+    let splits = Vec::from_iter(status.migrations.iter().map(|split| &split.phase));
+    let moves = Vec::from_iter(status.moves.iter().map(|one| &one.phase));
+    format!("{} shards, the splits {splits:?} and the moves {moves:?}", status.shards_total)
 }
