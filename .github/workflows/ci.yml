@@ -17,7 +17,7 @@ jobs:
     # The checks need Debian's packages and root. They create network namespaces, mount file
     # systems and start a Docker daemon.
     container:
-      image: rust:1.95.0-bookworm
+      image: rust:1.100.1-bookworm
       options: --privileged --init
     timeout-minutes: 90
     steps:
@@ -26,7 +26,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-node@v4
         with:
-          node-version: 20
+          node-version: 26
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
@@ -39,7 +39,7 @@ jobs:
     if: github.ref_type == 'tag'
     needs: check
     runs-on: ubuntu-latest
-    container: rust:1.95.0-bookworm
+    container: rust:1.100.1-bookworm
     timeout-minutes: 90
     steps:
       - uses: actions/checkout@v4

@@ -4,7 +4,6 @@ use crate::text::BYTE_ORDER_MARK;
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use sha2::{Digest, Sha256};
-use std::convert::Infallible;
 use std::fmt;
 use std::ops::RangeInclusive;
 
@@ -81,7 +80,7 @@ impl Token {
     ///
     /// # Errors
     /// Never.
-    pub fn unchecked(text: &str) -> Result<Token, Infallible> {
+    pub fn unchecked(text: &str) -> Result<Token, !> {
         Ok(Token(text.trim_start_matches(BYTE_ORDER_MARK).trim().to_owned()))
     }
 

@@ -31,8 +31,8 @@ fn main() {
 
 fn run(clients: usize) -> (f64, usize) {
     let mut nodes: Vec<Node> = (0..NODES).map(node).collect();
-    for group in 0..GROUPS {
-        nodes[group % NODES].groups[group].campaign();
+    for (group, leader) in (0..GROUPS).zip((0..NODES).cycle()) {
+        nodes[leader].groups[group].campaign();
     }
     let mut rng = Rng::new(1);
     // Writes that wait to be proposed, for each group.

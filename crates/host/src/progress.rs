@@ -1,6 +1,5 @@
 //! The current step of a starting node, for `/readyz`, systemd and the log.
 
-use std::convert::Infallible;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -29,7 +28,7 @@ impl StartProgress {
     }
 
     /// Logs the current step every few seconds.
-    pub async fn log(&self) -> Infallible {
+    pub async fn log(&self) -> ! {
         loop {
             tokio::time::sleep(LOG_INTERVAL).await;
             tracing::warn!(target: LOG_TARGET, "starting: {}", self.step());

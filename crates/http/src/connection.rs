@@ -12,7 +12,6 @@ use flotilla_api::{ErrorCode, Problem};
 use flotilla_network::tls::Socket;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use std::convert::Infallible;
 use std::future::{Future, poll_fn};
 use std::pin::pin;
 use std::rc::Rc;
@@ -77,7 +76,7 @@ pub(super) async fn serve_with_hyper(
 ) {
     let service = service_fn(|request| {
         let response = handle(server.clone(), state.clone(), request);
-        async { Ok::<_, Infallible>(response.await) }
+        async { Ok::<_, !>(response.await) }
     });
     let connection = http1::Builder::new()
         // Clients such as `nc` close their side and still read the response.

@@ -52,7 +52,7 @@ pub(super) fn parse_host(host: &[u8]) -> Result<Authority, Problem> {
 /// If `host` is another name.
 pub(super) fn check_host(host: &Authority, names: &[String]) -> Result<(), Problem> {
     let name = host.host();
-    let literal = name.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(name);
+    let literal = name.strip_circumfix('[', ']').unwrap_or(name);
     let absolute = name.strip_suffix('.').unwrap_or(name);
     let is_own = literal.parse::<IpAddr>().is_ok()
         || absolute.eq_ignore_ascii_case("localhost")

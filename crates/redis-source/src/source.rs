@@ -12,7 +12,6 @@ use flotilla_client::Retry;
 use flotilla_console::output::warn;
 use flotilla_types::Slot;
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
@@ -316,7 +315,7 @@ impl Source {
         }
     }
 
-    async fn ping_regularly(&mut self) -> Infallible {
+    async fn ping_regularly(&mut self) -> ! {
         loop {
             sleep_until(self.next_ping).await;
             self.next_ping = Instant::now() + PING_INTERVAL;

@@ -59,11 +59,11 @@ impl Trace {
     /// Adds bytes that were sent between machines to the hash.
     pub fn bytes(&mut self, bytes: &[u8]) {
         self.mix(bytes.len() as u64);
-        let mut words = bytes.chunks_exact(8);
-        for word in &mut words {
-            self.mix(u64::from_le_bytes(word.try_into().expect("a word has 8 bytes")));
+        let (words, rest) = bytes.as_chunks();
+        for word in words {
+            self.mix(u64::from_le_bytes(*word));
         }
-        for byte in words.remainder() {
+        for byte in rest {
             self.mix(u64::from(*byte));
         }
     }

@@ -151,7 +151,7 @@ impl Permit {
             let fits = bytes <= self.bytes || self.pool.fits(bytes, other_bytes);
             fits.then_some(other_bytes + bytes)
         };
-        let fits = self.pool.used.fetch_update(Relaxed, Relaxed, resized).is_ok();
+        let fits = self.pool.used.try_update(Relaxed, Relaxed, resized).is_ok();
         if fits {
             self.bytes = bytes;
         }

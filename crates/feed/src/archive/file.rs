@@ -225,7 +225,7 @@ impl ArchiveFile {
     fn decompress(&self, mut section: &[u8]) -> Result<Bytes, ArchiveError> {
         if let Ok(length) = section.try_get_u32_le()
             && length as usize <= BLOCK_BYTES_MAX.min(LZ4_RATIO_MAX * section.len())
-            && let Ok(bytes) = lz4_flex::decompress(section, length as usize)
+            && let Ok(bytes) = lz4_flex::block::decompress(section, length as usize)
         {
             return Ok(bytes.into());
         }

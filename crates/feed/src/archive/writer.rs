@@ -13,7 +13,7 @@ use flotilla_protocol::counts::DatabaseCounts;
 use flotilla_protocol::keyspace::even_range;
 use flotilla_protocol::watch::KeyChange;
 use flotilla_types::{Key, Purpose};
-use lz4_flex::compress_prepend_size;
+use lz4_flex::block::compress_prepend_size;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use xxhash_rust::xxh3::xxh3_64;

@@ -9,7 +9,7 @@ use flotilla_feed::{BackupFormat, Block, BlockReader, End, Sequel, error_block};
 use flotilla_protocol::watch::{ChangeKind, KeyChange, Position};
 use flotilla_types::{Key, Tag, Timestamp, ValueType, Version};
 use futures_util::FutureExt;
-use lz4_flex::{compress_prepend_size, decompress_size_prepended};
+use lz4_flex::block::{compress_prepend_size, decompress_size_prepended};
 use std::ops::Range;
 use std::time::Duration;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};

@@ -5,7 +5,6 @@ use flotilla_search::{Answer, Changes, Listing, Rows, Scan, Schema, Statistics, 
 use flotilla_types::index::IndexId;
 use flotilla_types::{Key, KeyHead, KeyRange, Space, Stored, Tag, ValueType, Version};
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 
 const DEFINITION: &str = "ON\nJSON\nPREFIX\n1\nd\nSCORE_FIELD\n$.n\nSCHEMA\n\
     $.t\nAS\nt\nTAG\nSEPARATOR\n,\nINDEXEMPTY\n$.n\nAS\nn\nNUMERIC\nINDEXMISSING\n\
@@ -17,13 +16,13 @@ const DOCUMENT: &str = r#"{"t":"a,B c","n":[1,2.5],"w":"Running foxes","g":"1,2"
 struct OneRow(Key, Stored);
 
 impl Rows for OneRow {
-    type Error = Infallible;
+    type Error = !;
 
-    fn get(&self, key: &Key) -> Result<Option<Stored>, Infallible> {
+    fn get(&self, key: &Key) -> Result<Option<Stored>, !> {
         Ok((*key == self.0).then(|| self.1.clone()))
     }
 
-    fn list(&self, _: &[KeyRange], wanted: ValueType, _: usize) -> Result<Listing, Infallible> {
+    fn list(&self, _: &[KeyRange], wanted: ValueType, _: usize) -> Result<Listing, !> {
         let mut rows = vec![(self.0.clone(), self.1.clone())];
         rows.retain(|(_, stored)| stored.head.tag.value_type == wanted);
         Ok(Listing { rows, stopped_at: None })

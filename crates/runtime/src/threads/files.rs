@@ -7,7 +7,6 @@ use crate::mailbox::{Mailbox, Report};
 use flotilla_host::data_dir::DataDir;
 use flotilla_storage::disk::LostFile;
 use flotilla_storage::store::StateStore;
-use std::convert::Infallible;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -16,7 +15,7 @@ use std::time::Duration;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// It takes no jobs.
-pub(crate) type FilesThread = Worker<Infallible, ()>;
+pub(crate) type FilesThread = Worker<!, ()>;
 
 struct Files<S> {
     data_dir: PathBuf,

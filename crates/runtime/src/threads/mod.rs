@@ -69,7 +69,7 @@ impl Watch {
 
     /// The current job, if there is one, counts as begun now.
     pub(crate) fn restart(&self, now: Instant) {
-        let _ = self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |since| {
+        let _ = self.0.try_update(Ordering::Relaxed, Ordering::Relaxed, |since| {
             (since != 0).then_some(now.as_nanos().max(1))
         });
     }

@@ -8,7 +8,6 @@ use flotilla_host::process::own_usage;
 use flotilla_protocol::probes::{MachineSample, Micros};
 use flotilla_storage::store::engine::TABLES;
 use flotilla_types::Instant;
-use std::convert::Infallible;
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
@@ -26,7 +25,7 @@ const UNCACHED: i32 = libc::O_DIRECT;
 const UNCACHED: i32 = 0;
 
 /// It takes no jobs. Nothing waits for its end, because its disk may hang.
-pub(crate) type ProbeThread = Worker<Infallible, Results>;
+pub(crate) type ProbeThread = Worker<!, Results>;
 
 #[derive(Default)]
 pub(crate) struct Results {

@@ -6,7 +6,6 @@ use bytes::Bytes;
 use flotilla_types::index::{IndexId, IndexPart, IndexState, Indexes, ShardIndex};
 use flotilla_types::{Key, KeyRange, Space, Stored, ValueType};
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::ops::{Bound, Range};
 
 pub(super) struct IndexedShard<'a> {
@@ -36,13 +35,13 @@ impl Index {
 }
 
 impl Rows for IndexedShard<'_> {
-    type Error = Infallible;
+    type Error = !;
 
-    fn get(&self, key: &Key) -> Result<Option<Stored>, Infallible> {
+    fn get(&self, key: &Key) -> Result<Option<Stored>, !> {
         self.keys.get(key)
     }
 
-    fn list(&self, ranges: &[KeyRange], of: ValueType, max: usize) -> Result<Listing, Infallible> {
+    fn list(&self, ranges: &[KeyRange], of: ValueType, max: usize) -> Result<Listing, !> {
         self.keys.list(ranges, of, max)
     }
 
@@ -52,16 +51,11 @@ impl Rows for IndexedShard<'_> {
         indexes
     }
 
-    fn index_row(&self, _: u32, name: &[u8]) -> Result<Option<Bytes>, Infallible> {
+    fn index_row(&self, _: u32, name: &[u8]) -> Result<Option<Bytes>, !> {
         Ok(self.rows.get(name).cloned())
     }
 
-    fn scan_index(
-        &self,
-        _: u32,
-        names: Range<&[u8]>,
-        visit: IndexVisitor,
-    ) -> Result<(), Infallible> {
+    fn scan_index(&self, _: u32, names: Range<&[u8]>, visit: IndexVisitor) -> Result<(), !> {
         let rest = self.rows.range::<[u8], _>((Bound::Included(names.start), Bound::Unbounded));
         let mut rows = rest.take_while(|(name, _)| &name[..] < names.end);
         let _ = rows.try_for_each(|(name, value)| visit(name, value));

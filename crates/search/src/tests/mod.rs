@@ -16,7 +16,6 @@ use flotilla_api::redis::Value;
 use flotilla_commands::{CallLimits, MemoryStore};
 use flotilla_types::{Key, KeyHead, KeyRange, Space, Stored, Tag, ValueType, Version};
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 
 /// Splits at spaces, except within quotes.
 fn words(line: &str) -> Vec<Bytes> {
@@ -31,9 +30,9 @@ fn text(bytes: &[u8]) -> String {
 struct Shard(BTreeMap<Key, Stored>);
 
 impl Rows for Shard {
-    type Error = Infallible;
+    type Error = !;
 
-    fn get(&self, key: &Key) -> Result<Option<Stored>, Infallible> {
+    fn get(&self, key: &Key) -> Result<Option<Stored>, !> {
         Ok(self.0.get(key).cloned())
     }
 
@@ -42,7 +41,7 @@ impl Rows for Shard {
         ranges: &[KeyRange],
         value_type: ValueType,
         bytes_max: usize,
-    ) -> Result<Listing, Infallible> {
+    ) -> Result<Listing, !> {
         let mut listing = Listing { rows: Vec::new(), stopped_at: None };
         let mut bytes = 0;
         for (key, stored) in self.0.iter().filter(|(key, _)| ranges.iter().any(|r| r.has_key(key)))
@@ -107,7 +106,7 @@ impl Index {
     /// Fetches missing pages from the other shards.
     fn run(
         &self,
-        shard: &impl Rows<Error = Infallible>,
+        shard: &impl Rows<Error = !>,
         search: &[Bytes],
         step: Step,
     ) -> Result<Answer, String> {
@@ -133,7 +132,7 @@ impl Index {
 
     fn scan_each(
         &self,
-        shards: &[impl Rows<Error = Infallible>],
+        shards: &[impl Rows<Error = !>],
         search: &[Bytes],
         output: Output,
     ) -> Result<Vec<Scanned>, String> {
@@ -164,7 +163,7 @@ impl Index {
 
     fn search_in(
         &self,
-        shards: &[impl Rows<Error = Infallible>],
+        shards: &[impl Rows<Error = !>],
         words: &[Bytes],
     ) -> Result<Results, String> {
         let schema = Schema::parse(&self.definition).unwrap();

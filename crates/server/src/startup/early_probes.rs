@@ -9,7 +9,6 @@ use flotilla_listener::ListenerOptions;
 use flotilla_network::peer;
 use flotilla_network::tls::Certificate;
 use flotilla_types::Pools;
-use std::convert::Infallible;
 use std::future::pending;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::rc::Rc;
@@ -29,7 +28,7 @@ pub(crate) async fn check(settings: Settings) -> Result<ServerConfig, ConfigErro
     Ok(config)
 }
 
-async fn report_progress(settings: Settings) -> Infallible {
+async fn report_progress(settings: Settings) -> ! {
     tokio::time::sleep(LISTEN_AFTER).await;
     let progress = StartProgress::default();
     progress.set("looking up the names in the settings");

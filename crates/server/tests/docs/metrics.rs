@@ -396,7 +396,7 @@ fn check_dashboard(families: &BTreeMap<String, Family>, dashboard: &Value) {
             variables.get(name).unwrap_or_else(|| panic!("no variable {name}")),
             "/query/query",
         );
-        let query = query.strip_prefix("label_values(").and_then(|query| query.strip_suffix(')'));
+        let query = query.strip_circumfix("label_values(", ')');
         let (selector, label) = query
             .and_then(|query| query.rsplit_once(", "))
             .unwrap_or_else(|| panic!("the variable {name} has no label"));

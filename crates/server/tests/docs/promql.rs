@@ -71,8 +71,7 @@ pub(crate) fn read_rules(yaml: &str) -> Vec<Rule> {
         if text == ">-" {
             folded = Some(depth);
         }
-        let plain =
-            text.strip_prefix('\'').and_then(|text| text.strip_suffix('\'')).unwrap_or(text);
+        let plain = text.strip_circumfix('\'', '\'').unwrap_or(text);
         assert!(
             !plain.starts_with(['"', '|', '[']) && (plain == ">-" || !plain.starts_with('>')),
             "unsupported: {line}"

@@ -20,7 +20,7 @@ impl Document {
             None => template == path,
             Some((before, rest)) => {
                 let (name, suffix) = rest.split_once('}').expect("a closing brace");
-                let value = path.strip_prefix(before).and_then(|rest| rest.strip_suffix(suffix));
+                let value = path.strip_circumfix(before, suffix);
                 // Only keys can contain slashes.
                 value.is_some_and(|value| {
                     !value.is_empty() && (name == "key" || !value.contains('/'))

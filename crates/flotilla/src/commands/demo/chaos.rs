@@ -10,7 +10,6 @@ use flotilla_load::chaos_clients::{Clients, Problem};
 use flotilla_local_cluster::{wait_ready, wait_settled};
 use indicatif::{HumanCount, ProgressBar, ProgressDrawTarget, ProgressStyle};
 use std::cell::RefCell;
-use std::convert::Infallible;
 use std::pin::pin;
 use std::process::ExitCode;
 use std::rc::Rc;
@@ -113,7 +112,7 @@ impl Run {
         Ok(())
     }
 
-    async fn show_progress(&self) -> Infallible {
+    async fn show_progress(&self) -> ! {
         loop {
             self.bar.set_message(self.progress());
             sleep(PROGRESS_INTERVAL).await;

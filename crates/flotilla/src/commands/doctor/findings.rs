@@ -628,7 +628,7 @@ fn memory_use(name: &str, node: &NodeFacts) -> Option<MemoryUse> {
     let heap = *node.metrics.get("flotilla_memory_heap_bytes")?;
     let budget = *node.metrics.get("flotilla_memory_budget_bytes")?;
     let part_of = |(series, bytes): (&String, &f64)| {
-        let part = series.strip_prefix("flotilla_memory_bytes{part=\"")?.strip_suffix("\"}")?;
+        let part = series.strip_circumfix("flotilla_memory_bytes{part=\"", "\"}")?;
         Some((*bytes as u64, part.replace('_', " ")))
     };
     let mut parts: Vec<_> = node.metrics.iter().filter_map(part_of).collect();

@@ -16,9 +16,7 @@ const OLD_TOKEN_MINUTES: f64 = 10.0;
 impl NodeFacts {
     fn values_of(&self, setting: &str) -> impl Iterator<Item = &str> + use<'_> {
         let start = format!("flotilla_setting_info{{name=\"{setting}\",value=\"");
-        self.metrics
-            .keys()
-            .filter_map(move |series| series.strip_prefix(&start)?.strip_suffix("\"}"))
+        self.metrics.keys().filter_map(move |series| series.strip_circumfix(&start, "\"}"))
     }
 
     fn setting(&self, name: &str) -> Option<&str> {
@@ -130,7 +128,7 @@ fn old_tokens_in_use(facts: &Facts) -> impl Iterator<Item = Finding> {
     let metrics = facts.responses().flat_map(|(_, node)| &node.metrics);
     let recent = metrics.filter(|(_, seconds)| **seconds < OLD_TOKEN_MINUTES * 60.0);
     let users = recent.filter_map(|(series, _)| {
-        series.strip_prefix("flotilla_old_token_idle_seconds{user=\"")?.strip_suffix("\"}")
+        series.strip_circumfix("flotilla_old_token_idle_seconds{user=\"", "\"}")
     });
     BTreeSet::from_iter(users).into_iter().map(|user| Finding {
         check: "users",

@@ -80,10 +80,8 @@ impl Rule {
             (Rule::Shape, Value::Array(items) | Value::Set(items)) => items.fill(Value::Null),
             (Rule::Shape, Value::Pairs(pairs)) => pairs.fill((Value::Null, Value::Null)),
             (Rule::StreamInfo, Value::Array(items)) => {
-                for pair in items.chunks_exact_mut(2) {
-                    if let [name, value] = pair {
-                        clear_open_field(name, value);
-                    }
+                for [name, value] in items.as_chunks_mut().0 {
+                    clear_open_field(name, value);
                 }
                 items.iter_mut().for_each(|item| self.normalize(item));
             }

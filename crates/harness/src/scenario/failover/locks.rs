@@ -99,7 +99,7 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
 
 async fn take_lock(mut client: RedisClient, number: usize, pause: Duration, record: Rc<Record>) {
     let lease_ms = LEASE.as_millis().to_string();
-    for attempt in 0u64.. {
+    for attempt in 0..u64::MAX {
         let owner = format!("{number}-{attempt}");
         let acquire = ["EVAL", ACQUIRE, "1", LOCK, &owner, &lease_ms];
         let (token, sent) = repeat(&mut client, &acquire, &record).await;

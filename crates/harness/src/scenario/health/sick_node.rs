@@ -17,7 +17,6 @@ use flotilla_local_cluster::cluster::START_TIME_MAX;
 use flotilla_local_cluster::polling::wait_for;
 use flotilla_types::Rng;
 use serde_json::{Value, json};
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -88,7 +87,7 @@ impl Sickness {
         self,
         site: &mut Site,
         cgroup: &anyhow::Result<OwnCgroup>,
-    ) -> anyhow::Result<Infallible> {
+    ) -> anyhow::Result<!> {
         let disk = &site.disks[VICTIM];
         let shape = |shape| site.router.shape(VICTIM, shape);
         match self {

@@ -242,7 +242,7 @@ fn flip_bit(log: &Path) -> anyhow::Result<()> {
         } else {
             continue;
         };
-        if let Some(at) = bytes.chunks_exact(64).position(|chunk| chunk == [b'v'; 64]) {
+        if let Some(at) = bytes.as_chunks().0.iter().position(|chunk| *chunk == [b'v'; 64]) {
             return Ok(fs::File::options()
                 .write(true)
                 .open(path)?

@@ -479,8 +479,7 @@ fn handshake_checks_cluster_formats_and_node() {
 fn invalid_bytes_end_only_their_connection() {
     run(|| async {
         let end = End::new(2);
-        let closed =
-            async |mut stream: TcpStream| stream.read(&mut [0; 16]).await.map_or(0, |count| count);
+        let closed = async |mut stream: TcpStream| stream.read(&mut [0; 16]).await.unwrap_or(0);
         for garbage in
             [&b"GET / HTTP/1.1\r\nHost: x\r\n\r\n"[..], &[0; 64], &[255; 4096], b"FLOTLINK\xff\xff"]
         {

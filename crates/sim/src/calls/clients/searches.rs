@@ -206,7 +206,8 @@ fn parse(reply: &Value) -> Option<State> {
     for hit in hits.chunks(2) {
         let [Value::Bulk(key), content] = hit else { return None };
         let strings = super::strings(content);
-        let hash = strings.chunks_exact(2).map(|pair| (text(pair[0]), text(pair[1]))).collect();
+        let (pairs, _) = strings.as_chunks();
+        let hash = pairs.iter().map(|[field, value]| (text(field), text(value))).collect();
         state.insert(text(key), hash);
     }
     (*count == Value::Integer(state.len() as i64) && hits.len() == 2 * state.len()).then_some(state)

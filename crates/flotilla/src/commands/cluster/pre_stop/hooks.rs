@@ -3,7 +3,6 @@
 
 use anyhow::Context;
 use flotilla_protocol::status::NodeStatus;
-use std::convert::Infallible;
 use std::ffi::CString;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::ptr;
@@ -21,7 +20,7 @@ const ANSWER_TIME_MAX: Duration = Duration::from_secs(2);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Reports to other hooks that this pod is terminating.
-pub(super) async fn announce() -> Infallible {
+pub(super) async fn announce() -> ! {
     let addresses = [(Ipv6Addr::UNSPECIFIED, PORT).into(), (Ipv4Addr::UNSPECIFIED, PORT).into()];
     let listener = listen(&addresses).await;
     loop {
