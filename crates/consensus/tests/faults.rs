@@ -9,6 +9,7 @@ use flotilla_types::wire::Reader;
 use flotilla_types::{
     Entry, EntryKind, HardState, LogIndex, MemberStep, MembershipChange, ReplicaId, Rng, Term,
 };
+use std::assert_matches;
 
 fn message(kind: u8, from: u64, to: u64, term: u64, rest: &[u64]) -> Message {
     let mut bytes = BytesMut::new();
@@ -80,7 +81,7 @@ fn invalid_messages_are_rejected() {
         ),
     ];
     for (case, message) in invalid {
-        assert!(matches!(group.step(message), Err(StepError::Invalid(_))), "{case}");
+        assert_matches!(group.step(message), Err(StepError::Invalid(_)), "{case}");
     }
     assert!(!group.has_work(), "the group has not changed");
 }
@@ -94,7 +95,7 @@ fn leader_rejects_acknowledgements_of_entries_it_never_sent() {
     bytes.put_u8(0);
     [99, 3].iter().for_each(|number| bytes.put_u64_le(*number));
     let answer = Message::decode(&mut Reader::new(bytes.freeze())).expect("a message");
-    assert!(matches!(cluster.group(1).step(answer), Err(StepError::Invalid(_))));
+    assert_matches!(cluster.group(1).step(answer), Err(StepError::Invalid(_)));
     let unknown_sender = message(8, 77, 1, 2, &[3]);
     assert_eq!(cluster.group(1).step(unknown_sender), Err(StepError::UnknownSender(ReplicaId(77))));
 }

@@ -11,6 +11,7 @@ use flotilla_types::{
     Slots, Term,
 };
 use proptest::prelude::*;
+use std::assert_matches;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Its format level is fixed, so that a new level changes no expected byte.
@@ -372,13 +373,15 @@ fn leaving_leader_transfers_leadership_to_healthy_voter() {
     assert_eq!(next(0), Some(Step::TransferLeadership(replica_on(2))));
     assert_eq!(next(2), Some(Step::TransferLeadership(replica_on(3))));
     let step = next_step(record, &present, leader, |_| true, |node| node == NodeId(4), false);
-    assert!(
-        matches!(step, Some(Step::Propose(_))),
+    assert_matches!(
+        step,
+        Some(Step::Propose(_)),
         "the new voter must be able to take over: {step:?}"
     );
     let step = next_step(record, &present, leader, |_| true, |_| false, false);
-    assert!(
-        matches!(step, Some(Step::TransferLeadership(_))),
+    assert_matches!(
+        step,
+        Some(Step::TransferLeadership(_)),
         "a joint configuration could not end: {step:?}"
     );
 }
@@ -494,7 +497,7 @@ fn refused_command_changes_nothing() {
     let before = state.clone();
     for command in refused {
         let applied = state.apply(&command);
-        assert!(matches!(applied.answer, ControlAnswer::Refused(_)), "{command:?}: {applied:?}");
+        assert_matches!(applied.answer, ControlAnswer::Refused(_), "{command:?}: {applied:?}");
         assert!(applied.rows.is_empty());
         assert_eq!(state, before);
     }

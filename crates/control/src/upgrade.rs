@@ -128,6 +128,7 @@ mod tests {
     use super::*;
     use flotilla_protocol::request::{Formats, NodeProfile};
     use flotilla_types::{ClusterId, NodeId};
+    use std::assert_matches;
 
     const DAY: u64 = 86_400_000;
 
@@ -173,10 +174,10 @@ mod tests {
         assert_eq!((control.data_format(Timestamp(due)), step(&mut control, due)), (2, None));
         set_node(&mut control, 1, 2, 2);
         assert_eq!((step(&mut control, due), waits_for(&control, due)), (None, vec!["n2"]));
-        assert!(matches!(
+        assert_matches!(
             control.apply(&ControlCommand::RaiseFormat { level: 2 }).answer,
             ControlAnswer::Refused(_)
-        ));
+        );
         set_node(&mut control, 2, 2, 2);
         assert_eq!(step(&mut control, due), Some(ControlAnswer::Accepted));
         assert_eq!(

@@ -8,6 +8,7 @@ use flotilla_types::{
     ClusterId, GroupId, IdMap, IdSet, MemberStep, Membership, MembershipChange, NodeId, ReplicaId,
     Rng, Term,
 };
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::error::Error;
 use std::fmt::Write;
@@ -292,7 +293,7 @@ impl Cluster {
         let mut busy = !commands.is_empty();
         for command in commands {
             let applied = self.state.apply(&command);
-            assert!(matches!(applied.answer, ControlAnswer::Accepted), "{command:?}: {applied:?}");
+            assert_matches!(applied.answer, ControlAnswer::Accepted, "{command:?}: {applied:?}");
             writeln!(out, "plan {}", self.show(&command)).expect("a string takes all");
         }
         for (id, group) in &mut self.groups {

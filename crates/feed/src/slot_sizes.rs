@@ -80,6 +80,7 @@ mod tests {
     use crate::{BackupFormat, Sequel};
     use flotilla_protocol::watch::{ChangeKind, KeyChange};
     use flotilla_types::{Key, Tag, Version};
+    use std::assert_matches;
 
     fn block(kind: ChangeKind, prefix: &str, count: usize) -> Block {
         let change = |number| KeyChange {
@@ -112,7 +113,7 @@ mod tests {
     #[test]
     fn only_rows_that_stay_count() {
         let created = || block(ChangeKind::Create, "k", 1_000);
-        assert!(matches!(split_after(&[created()], 900_000), Some(7_500..8_900)));
+        assert_matches!(split_after(&[created()], 900_000), Some(7_500..8_900));
         let updated = block(ChangeKind::Update, "k", 1_000);
         assert_eq!(split_after(&[created(), updated], 1_100_000), None);
         assert_eq!(split_after(&[created(), block(ChangeKind::Delete, "k", 200)], 900_000), None);
@@ -127,7 +128,7 @@ mod tests {
             sizes.note(&block(ChangeKind::Create, &format!("{prefix}:"), 1_000));
         }
         assert!(sizes.sample.len() <= SAMPLE_ROWS_MAX);
-        assert!(matches!(sizes.choose_split(Slots::ALL, 98_000_000), Some(7_900..8_500)));
+        assert_matches!(sizes.choose_split(Slots::ALL, 98_000_000), Some(7_900..8_500));
         assert_eq!(sizes.choose_split(Slots::ALL, 103_000_000), None);
     }
 

@@ -18,6 +18,7 @@ use flotilla_types::{
     ValueType, Version,
 };
 use futures_util::FutureExt;
+use std::assert_matches;
 use std::cell::Cell;
 use std::future::{pending, ready};
 use std::rc::Rc;
@@ -161,7 +162,7 @@ fn backup_lists_again_instead_of_ending() {
     let (node, id) = roll_back(Slots::ALL);
     let id = borsh::to_vec(&((1u64, 1u64, vec![(0u64, 0u8)]), id)).expect("a short id");
     let block = run(run(Backup::open(node, 1, BackupFormat::Strings, Some(&id))).next_block());
-    assert!(matches!(block.sequel, Sequel::More { .. }));
+    assert_matches!(block.sequel, Sequel::More { .. });
     assert_eq!(block.discarded, [0]);
 }
 
@@ -235,7 +236,7 @@ fn single_backup_is_not_dated_before_its_shards_by_a_lone_clock() {
     let node = node_without_the_time();
     let id = backup_id(&node, vec![cursor(0)]);
     let block = run(run(Backup::open(node, 1, BackupFormat::Spaces, Some(&id))).next_block());
-    assert!(matches!(block.sequel, Sequel::End(end) if end.point == Timestamp(2)));
+    assert_matches!(block.sequel, Sequel::End(end) if end.point == Timestamp(2));
 }
 
 #[test]

@@ -10,6 +10,7 @@ use flotilla_types::{
     ShardId, Space, Tag, Timestamp, Version,
 };
 use futures_util::FutureExt;
+use std::assert_matches;
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::future::ready;
@@ -154,7 +155,7 @@ fn range_delete_continues_behind_each_page() {
     let first = Reply::Page(ScanPage { items: Vec::new(), rest: Some(rest.clone()) });
     let node = node([first, page(), done(true), done(false), done(true)]);
     assert_eq!(delete_all(&node, 3, LIMIT), Ok(2));
-    assert!(matches!(&node.seen.borrow()[1].0, Request::Scan(scan) if scan.range == rest));
+    assert_matches!(&node.seen.borrow()[1].0, Request::Scan(scan) if scan.range == rest);
 }
 
 #[test]

@@ -201,6 +201,7 @@ mod tests {
     use super::*;
     use flotilla_protocol::watch::{ChangeKind, ListPage, Position};
     use flotilla_types::{Key, Tag, Version};
+    use std::assert_matches;
 
     const CALL_EXCESS_BYTES_MAX: usize = 32 << 20;
 
@@ -273,7 +274,7 @@ mod tests {
         let unknown = Failure::too_many_unread().with_outcome(Outcome::Unknown);
         assert_eq!(add(200_000), Reply::Failed(unknown));
         drop(held);
-        assert!(matches!(add(200_000), Reply::Called(_)));
+        assert_matches!(add(200_000), Reply::Called(_));
     }
 
     #[test]

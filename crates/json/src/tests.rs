@@ -1,6 +1,7 @@
 use crate::*;
 use proptest::prelude::*;
 use proptest::test_runner::{Config, RngSeed};
+use std::assert_matches;
 
 const SHOP: &str = r#"{"name":"shop","limit":10,"a b":1,"$x":2,"books":[
     {"title":"Ant","price":8.5,"tags":["x"]},{"title":"bee","price":10,"isbn":null},
@@ -40,7 +41,7 @@ fn repeated_name_keeps_first_position_and_last_value() {
 #[test]
 fn invalid_text_names_its_offset() {
     for (text, at) in [("", 0), ("[1,]", 3), ("{a:1}", 1), ("01", 1), ("1e999", 0), ("\"\\é", 4)] {
-        assert!(matches!(parse(text), Err(Error::Syntax { offset, .. }) if offset == at), "{text}");
+        assert_matches!(parse(text), Err(Error::Syntax { offset, .. }) if offset == at, "{text}");
     }
 }
 
@@ -99,11 +100,11 @@ fn paths_select_values_in_order() {
 #[test]
 fn invalid_paths_are_refused() {
     for path in ["", "$.", "$..", "$[", "$[]", "$[a]", "$['a", "$[::0]", "a b", "$[?(@ =~ '(')]"] {
-        assert!(matches!(select(path, "1"), Err(Error::PathSyntax { .. })), "{path}");
+        assert_matches!(select(path, "1"), Err(Error::PathSyntax { .. }), "{path}");
     }
     for operator in ["+", "*", "/", "%", " - "] {
         let path = format!("$[?(@.n{operator}2 > 1)]");
-        assert!(matches!(select(&path, "1"), Err(Error::PathSyntax { .. })), "{path}");
+        assert_matches!(select(&path, "1"), Err(Error::PathSyntax { .. }), "{path}");
     }
 }
 
@@ -114,7 +115,7 @@ fn paths_end_at_their_limits() {
         format!("$[?{}@]", "!".repeat(PATH_NESTING_MAX)),
         format!("$[?{}@]", "@=~'a'||".repeat(PATTERNS_MAX + 1)),
     ] {
-        assert!(matches!(select(&path, "1"), Err(Error::PathTooLarge { .. })), "{path}");
+        assert_matches!(select(&path, "1"), Err(Error::PathTooLarge { .. }), "{path}");
     }
     let deepest = nested(DEPTH_MAX);
     assert_eq!(select(&format!("${}.a", "..*".repeat(9)), &deepest), Err(Error::TooMuchWork));
@@ -132,7 +133,7 @@ fn deepest_path_fits_a_small_stack() {
     };
     let thread = std::thread::Builder::new().stack_size(512 << 10).spawn(move || {
         assert_eq!(follow(2).as_deref(), Ok("[]"));
-        assert!(matches!(follow(PATH_NESTING_MAX), Err(Error::PathTooLarge { .. })));
+        assert_matches!(follow(PATH_NESTING_MAX), Err(Error::PathTooLarge { .. }));
     });
     thread.unwrap().join().unwrap();
 }

@@ -87,6 +87,7 @@ impl ReadAhead {
 mod tests {
     use super::*;
     use flotilla_types::SMALL_BYTES_MAX;
+    use std::assert_matches;
     use std::task::Waker;
 
     #[test]
@@ -111,7 +112,7 @@ mod tests {
             while ahead.has_bytes() {
                 let mut space = [0; 3_000];
                 let mut buffer = ReadBuf::new(&mut space);
-                assert!(matches!(ahead.take(&mut buffer), Some(Ok(()))));
+                assert_matches!(ahead.take(&mut buffer), Some(Ok(())));
                 received.extend(buffer.filled());
                 ahead.fill(&mut stream, cx);
             }

@@ -416,6 +416,7 @@ fn own_processor_time() -> Duration {
 mod tests {
     use super::super::plan_for;
     use super::*;
+    use std::assert_matches;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpListener;
 
@@ -483,10 +484,10 @@ mod tests {
                 .expect("a free port")
                 .local_addr()
                 .expect("bound");
-            assert!(matches!(
+            assert_matches!(
                 run(plan_for(target), &|_, _| {}).await,
                 Err(LoadError::Connect { .. })
-            ));
+            );
         });
     }
 }

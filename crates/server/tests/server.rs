@@ -5,6 +5,7 @@ use crate::servers::{Server, config, on_one_thread, start};
 use flotilla_config::{ServerConfig, Settings};
 use flotilla_node::boot::StartKind;
 use flotilla_protocol::status::{ClusterStatus, ReplicaStatus, ShardStatus};
+use std::assert_matches;
 use std::path::Path;
 use std::time::Duration;
 
@@ -221,7 +222,7 @@ fn lost_quorum_is_recovered_and_new_nodes_get_replicas() {
         );
         second.stop().await;
         third.stop().await;
-        assert!(matches!(first.ask("PUT", "/v1/kv/a?timeout=1500ms", "x").await.0, 503 | 504));
+        assert_matches!(first.ask("PUT", "/v1/kv/a?timeout=1500ms", "x").await.0, 503 | 504);
 
         let plan = until_recovery(&first, |plan| {
             plan["lost"].as_array().is_some_and(|lost| lost.len() == 5)

@@ -7,6 +7,7 @@ use crate::feeds::Events;
 use crate::http::client::Client as HttpClient;
 use crate::redis::{Client, start_with};
 use crate::servers::{Server, config, on_one_thread, start};
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::Path;
@@ -190,7 +191,7 @@ fn stop_finishes_the_requests_of_all_threads_and_frees_the_data() {
         let (server, _) = start_node(directory.path()).await;
         for (number, status) in statuses.into_iter().enumerate() {
             let (found, _) = server.ask_leader("GET", &format!("/v1/kv/{number}"), "").await;
-            assert!(matches!((status, found), (201, 200) | (503, 404)), "{status}, then {found}");
+            assert_matches!((status, found), (201, 200) | (503, 404), "{status}, then {found}");
         }
         server.stop().await;
     });

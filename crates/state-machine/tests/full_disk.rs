@@ -9,6 +9,7 @@ use flotilla_storage::store::{
     RecentStore, SimulatedStore, StateStore, StoreError, StoreView, WriteBatch, layout,
 };
 use flotilla_types::{GroupId, Member, Membership, NodeId, ReplicaId, ReplicaKey};
+use std::assert_matches;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
@@ -194,9 +195,6 @@ fn snapshot_is_refused_beside_a_checkpoint_that_fills_the_disk() {
         .expect("memory");
     target.begin_install(other, 2).expect("memory");
     let installed = target.install_rows(other, 2, chunk);
-    assert!(
-        matches!(installed, Err(InstallError::Refused { source: ChunkError::DiskFull, .. })),
-        "{installed:?}"
-    );
+    assert_matches!(installed, Err(InstallError::Refused { source: ChunkError::DiskFull, .. }));
     checkpoint().expect("there was space");
 }

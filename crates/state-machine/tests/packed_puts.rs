@@ -15,6 +15,7 @@ use flotilla_types::{
     Operation, ReplicaId, ReplicaKey, Rng, Space, Tag, Term, Timestamp, Transaction, Ttl,
     ValueType,
 };
+use std::assert_matches;
 use std::ops::ControlFlow;
 use std::time::Duration;
 
@@ -170,6 +171,6 @@ fn one_locked_key_refuses_all_puts_of_its_batch() {
     let puts = puts.finish(Space::DEFAULT);
     let applied = apply(&mut applier, vec![entry(2, |batch| assert!(batch.push_puts(&puts)))]);
     let replies = &applied.answers[0].2;
-    assert!(matches!(&replies[..], [Reply::Failed(one)] if one.reason == FailureReason::Locked));
+    assert_matches!(&replies[..], [Reply::Failed(one)] if one.reason == FailureReason::Locked);
     assert_eq!(applier.state(REPLICA).unwrap().keys, 0);
 }

@@ -13,6 +13,7 @@ use flotilla_types::{
     Entry, EntryKind, GroupId, Key, LogIndex, Member, Membership, Mutation, NodeId, ReplicaId,
     ReplicaKey, Term, Timestamp,
 };
+use std::assert_matches;
 
 /// The scrub mark in docs/internals/formats.md.
 const MARK: &[u8] = &[0x80, 1];
@@ -151,10 +152,7 @@ fn lost_changed_and_damaged_rows_are_found() {
     assert_eq!(tampered(&|_, _, _| ()), whole);
     let lost = tampered(&|store, row, _| store.tamper(row, None));
     let expected = "counts 13 keys at i20, but the store has 12";
-    assert!(
-        matches!(&lost, ScrubStep::Incomplete(detail) if detail.contains(expected)),
-        "{lost:?}"
-    );
+    assert_matches!(&lost, ScrubStep::Incomplete(detail) if detail.contains(expected));
     let changed = tampered(&|store, row, value| {
         let mut body = value[CHECKSUM_BYTES..].to_vec();
         *body.last_mut().unwrap() ^= 1;
@@ -169,10 +167,7 @@ fn lost_changed_and_damaged_rows_are_found() {
         *value.last_mut().unwrap() ^= 1;
         store.tamper(row, Some(value.into()));
     });
-    assert!(
-        matches!(&damaged, ScrubStep::Damaged(detail) if detail.contains("checksum")),
-        "{damaged:?}"
-    );
+    assert_matches!(&damaged, ScrubStep::Damaged(detail) if detail.contains("checksum"));
 }
 
 #[test]
@@ -198,12 +193,12 @@ fn views_are_limited_and_end_with_their_rows() {
     for key in &all[..3] {
         assert_eq!(read(&mut applier, *key, 1 << 20).0, ScrubStep::Gone);
     }
-    assert!(matches!(read(&mut applier, all[3], 1 << 20).0, ScrubStep::Done { .. }));
+    assert_matches!(read(&mut applier, all[3], 1 << 20).0, ScrubStep::Done { .. });
     // A new mark replaces the old view.
     apply(&mut applier, vec![(all[4], vec![entry(41, Bytes::from_static(MARK))])]);
     assert_eq!(applier.scrub_step(all[4], LogIndex(20), 1 << 20)().unwrap(), ScrubStep::Gone);
-    assert!(matches!(
+    assert_matches!(
         applier.scrub_step(all[4], LogIndex(41), 1 << 20)().unwrap(),
         ScrubStep::Done { .. }
-    ));
+    );
 }

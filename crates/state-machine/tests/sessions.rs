@@ -20,6 +20,7 @@ use flotilla_types::{
     LogIndex, Membership, Mutation, MutationResult, NodeId, Operation, ReplicaId, ReplicaKey,
     RequestId, Rng, Slots, Term, Timestamp, Transaction, Ttl, Version, WriteRefusal, WriteTicket,
 };
+use std::assert_matches;
 use std::ops::ControlFlow;
 
 const REPLICA: ReplicaKey = ReplicaKey { group: GroupId(3), replica: ReplicaId(7) };
@@ -392,7 +393,5 @@ fn new_deadline_keeps_no_large_value_at_level_4() {
     let entry = batch.finish(Timestamp(1));
     assert_eq!(entry[0], 3);
     assert!(shard.apply_all(&[entry], false).session_bytes < 100);
-    assert!(
-        matches!(shard.result_of(ticket(1, 1)), Reply::Transaction(kept) if kept.lacks_values())
-    );
+    assert_matches!(shard.result_of(ticket(1, 1)), Reply::Transaction(kept) if kept.lacks_values());
 }

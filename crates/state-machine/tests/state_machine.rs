@@ -25,6 +25,7 @@ use flotilla_types::{
     Term, Timestamp, Transaction, Ttl, Version, WriteRefusal,
 };
 use proptest::prelude::*;
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -464,7 +465,7 @@ fn full_disk_refuses_chunks_of_snapshot() {
     target.begin_install(b, 2).unwrap();
     target.store().engine().fail_writes(Some(InjectedFault::DiskFull));
     let refused = target.install_rows(b, 2, chunks[0].clone());
-    assert!(matches!(refused, Err(InstallError::Refused { source: ChunkError::DiskFull, .. })));
+    assert_matches!(refused, Err(InstallError::Refused { source: ChunkError::DiskFull, .. }));
 }
 
 #[test]
@@ -495,13 +496,14 @@ fn only_next_valid_chunk_is_accepted() {
     assert_eq!(attempt(&[chunks[0].clone(), chunks[0].clone()], false), order(1, 0), "repeated");
     assert_eq!(attempt(&[chunks[0].clone(), chunks[2].clone()], false), order(1, 2), "missing");
     assert_eq!(attempt(&[chunks[1].clone()], false), order(0, 1), "out of order");
-    assert!(
-        matches!(attempt(&chunks[..chunks.len() - 1], true), Some(ChunkError::Incomplete(_))),
+    assert_matches!(
+        attempt(&chunks[..chunks.len() - 1], true),
+        Some(ChunkError::Incomplete(_)),
         "no end"
     );
     let mut too_many = chunks.clone();
     too_many.push(chunks[chunks.len() - 1].clone());
-    assert!(matches!(attempt(&too_many, false), Some(ChunkError::Incomplete(_))), "after the end");
+    assert_matches!(attempt(&too_many, false), Some(ChunkError::Incomplete(_)), "after the end");
     for bit in 0..chunks[0].len() * 8 {
         let mut wrong = chunks[0].to_vec();
         wrong[bit / 8] ^= 1 << (bit % 8);
@@ -551,9 +553,9 @@ fn damage_is_detected_and_stops_only_its_replica() {
         assert!(key::get(&store, a, first_row_prefix(a), &key(number)).is_err());
         assert!(key::get(&store, a, first_row_prefix(a), &key(1 - number)).unwrap().is_some());
         let mut reader = SnapshotReader::open(store.view().unwrap(), a).unwrap().unwrap();
-        assert!(matches!(reader.next_chunk(1 << 20), Err(StoreError::Damaged(_))));
+        assert_matches!(reader.next_chunk(1 << 20), Err(StoreError::Damaged(_)));
         let result = apply_one(&mut applier, a, &[put(3, number, 1)]);
-        assert!(matches!(result.stopped, Some(StopReason::Damaged(_))));
+        assert_matches!(result.stopped, Some(StopReason::Damaged(_)));
         assert_eq!(result.applied.0, LogIndex(2));
     }
 }
@@ -951,8 +953,8 @@ fn store_error_stops_applier() {
         applier.store().fail_writes(Some(fault));
         let error = applier.apply(job(a, &[put(1, 0, 1)])).unwrap_err();
         assert_eq!(matches!(error, ApplyError::Store(StoreError::DiskFull(_))), full);
-        assert!(matches!(applier.apply(job(a, &[put(1, 0, 1)])), Err(ApplyError::FailedBefore)));
-        assert!(matches!(applier.applied(), Err(ApplyError::FailedBefore)));
+        assert_matches!(applier.apply(job(a, &[put(1, 0, 1)])), Err(ApplyError::FailedBefore));
+        assert_matches!(applier.applied(), Err(ApplyError::FailedBefore));
         let (_, states) = Applier::open(applier.store().crash_keeping(1), NO_FAULTS).unwrap();
         assert_eq!(states[&a].applied.0, LogIndex(0));
     }

@@ -9,6 +9,7 @@ use flotilla_storage::log::{
     batch_ranges, damage_tail, remove_newest_segment,
 };
 use flotilla_types::Rng;
+use std::assert_matches;
 use std::path::{Path, PathBuf};
 
 const SEGMENT_BYTES: u64 = 64 << 10;
@@ -166,7 +167,7 @@ fn damage_above_the_sync_mark_makes_the_log_unsure() {
             let disk = disk.snapshot();
             damage_tail(&disk, fault, &mut history.rng).expect("the log has a batch");
             let (reopened, found) = open(&disk);
-            assert!(matches!(found.tail, Tail::BadSector { .. }), "seed {seed}, {fault:?}");
+            assert_matches!(found.tail, Tail::BadSector { .. }, "seed {seed}, {fault:?}");
             assert!(found.is_unsure && found.may_hide_replicas);
             assert!(found.replicas.values().all(|replica| !replica.is_lost));
             assert!(reopened.synced_end() > log.synced_end());

@@ -8,6 +8,7 @@ use flotilla_storage::store::{
 };
 use flotilla_storage::verify::Silent;
 use flotilla_types::Rng;
+use std::assert_matches;
 use std::fs;
 use std::path::Path;
 
@@ -96,7 +97,7 @@ fn flipped_bit_in_a_compressed_block_is_damage() {
         let mut damaged = intact.clone();
         damaged[position] ^= 1 << (position % 8);
         fs::write(&table, damaged).unwrap();
-        assert!(matches!(read(directory.path()), Err(StoreError::Damaged(_))), "byte {position}");
+        assert_matches!(read(directory.path()), Err(StoreError::Damaged(_)), "byte {position}");
     }
 }
 

@@ -9,6 +9,7 @@ use flotilla_storage::store::{
 };
 use flotilla_storage::verify::Silent;
 use flotilla_types::{ByteSize, Rng};
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
@@ -98,8 +99,9 @@ fn missing_files_are_damage() {
     for file in files(directory.path()) {
         let moved = directory.path().with_extension("moved");
         std::fs::rename(&file, &moved).expect("a writable directory");
-        assert!(
-            matches!(open(directory.path()).map(drop), Err(StoreError::Damaged(_))),
+        assert_matches!(
+            open(directory.path()).map(drop),
+            Err(StoreError::Damaged(_)),
             "{}",
             file.display()
         );
@@ -167,7 +169,7 @@ fn damaged_table_does_not_end_writes() {
         }
     }
     assert!(refused < 20, "{refused}");
-    assert!(matches!(store.compact(), Err(StoreError::Damaged(_))));
+    assert_matches!(store.compact(), Err(StoreError::Damaged(_)));
     assert!(store.get(b"key").expect("a valid table").is_some());
     let tables = files(directory.path())
         .into_iter()
@@ -277,7 +279,7 @@ fn unreadable_store_is_not_damaged() {
     std::fs::rename(&current, directory.path().join("moved")).expect("a writable directory");
     std::os::unix::fs::symlink(&current, &current).expect("a new link");
     let opened = open(directory.path()).map(drop);
-    assert!(matches!(opened, Err(StoreError::Io { .. })), "{opened:?}");
+    assert_matches!(opened, Err(StoreError::Io { .. }));
 }
 
 fn open_small(directory: &Path) -> EngineStore {

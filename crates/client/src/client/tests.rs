@@ -1,5 +1,6 @@
 use super::*;
 use crate::Retry;
+use std::assert_matches;
 use std::cell::Cell;
 use std::rc::Rc;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -140,13 +141,13 @@ fn failures_are_distinguished() {
         let (other, _) = serve("SSH-2.0-OpenSSH_9.9\r\n").await;
         let error =
             Client::new(vec![other], Duration::from_secs(5)).get("/").await.expect_err("no HTTP");
-        assert!(matches!(error, ClientError::NotHttp { .. }), "{error:?}");
+        assert_matches!(error, ClientError::NotHttp { .. });
         let (refusing, _) = serve(NOT_APPLIED).await;
         let error = Client::new(vec![refusing], Duration::from_secs(5))
             .get("/")
             .await
             .expect_err("status 503");
-        assert!(matches!(error, ClientError::Refused(_)), "{error:?}");
+        assert_matches!(error, ClientError::Refused(_));
     });
 }
 

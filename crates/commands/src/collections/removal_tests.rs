@@ -10,6 +10,7 @@ use flotilla_api::redis::Value;
 use flotilla_types::{
     Edit, Key, Lifetime, Mutation, Pages, Purpose, Rng, Space, Stored, Tag, ValueType,
 };
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -253,7 +254,7 @@ fn few_huge_members_are_removed_without_reading_them_all() {
     // Now not even one of the stale entries fits.
     store.limits.memory_bytes_max = 150_000;
     for _ in 0..100 {
-        assert!(matches!(store.run("ZINCRBY k 1 7"), Value::Double(_)));
+        assert_matches!(store.run("ZINCRBY k 1 7"), Value::Double(_));
     }
     check_rows(&store);
 }

@@ -3,6 +3,7 @@
 use crate::{CallLimits, CallReply, MemoryStore};
 use flotilla_api::redis::Value::{self, Array, Integer};
 use flotilla_types::VALUE_BYTES_DEFAULT_MAX;
+use std::assert_matches;
 
 const MEMORY_BYTES: usize = 1 << 20;
 
@@ -49,7 +50,7 @@ fn everything_that_a_call_keeps_shares_one_limit() {
         assert!(store.run(line) == refusal, "{}", &line[..14]);
     }
     let range = MemoryStore::words("XRANGE s0 - +");
-    assert!(matches!(store.run_words(&range), Array(_)));
+    assert_matches!(store.run_words(&range), Array(_));
     assert!(store.call(&store.request(vec![range; 3])) == CallReply::Refused(refusal.clone()));
 
     let strings = "local t = {} for i = 1, 60 do t[i] = i .. string.rep('x', 1e4) end";
@@ -98,6 +99,6 @@ fn script_in_a_container_of_1_gib_moves_30_mb_of_jobs() {
         redis.call('ZREMRANGEBYRANK', 'due', 0, #jobs - 1)
         for i = 1, #jobs, 100 do redis.call('RPUSH', 'queue', unpack(jobs, i, i + 99)) end
         return jobs";
-    assert!(matches!(eval(&mut store, script), Array(jobs) if jobs.len() == 30_000));
+    assert_matches!(eval(&mut store, script), Array(jobs) if jobs.len() == 30_000);
     assert_eq!(store.run("LLEN queue"), Integer(30_000));
 }

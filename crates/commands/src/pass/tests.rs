@@ -2,6 +2,7 @@ use super::*;
 use crate::golden::show;
 use crate::{Caller, MemoryStore, NoReplicas, Note};
 use flotilla_types::{Edit, Lifetime, Mutation, Pages, Rights, Rng, Stored, Ttl};
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -148,8 +149,8 @@ fn joined_call_that_would_flood_the_history_is_refused() {
     let joined = CallRequest { units: (0..40).collect(), ..whole.clone() };
     assert_eq!(CallRequest::decode(joined.encode()).as_ref(), Ok(&joined));
     assert!(joined.encode().starts_with(b"\x08\x28\0\0\0\0\0\0\0\x01\0\0\0"));
-    assert!(matches!(store.call(&joined), CallReply::Refused(_)));
-    assert!(matches!(store.call(&whole), CallReply::Done(_)));
+    assert_matches!(store.call(&joined), CallReply::Refused(_));
+    assert_matches!(store.call(&whole), CallReply::Done(_));
 }
 
 /// Each command is a unit, as in a pipeline.
@@ -180,7 +181,7 @@ fn joined_call_that_replaces_a_large_string_too_often_is_refused() {
     let mut store = MemoryStore::default();
     store.run("SETRANGE a 2000000 x");
     let call = joined(&store, (0..40).map(|_| "BITOP NOT a a".to_owned()));
-    assert!(matches!(store.call(&call), CallReply::Refused(_)));
+    assert_matches!(store.call(&call), CallReply::Refused(_));
 }
 
 #[test]
@@ -259,7 +260,7 @@ fn commit_has_differences_and_relative_times() {
     let [Some(Edit::Store { middle, lifetime, .. })] = &edits[..] else { panic!("{edits:?}") };
     assert_eq!(middle, "y");
     assert_eq!(*lifetime, Lifetime::Set(Ttl::For(Duration::from_secs(5))));
-    assert!(matches!(edits_of(&store, &["EXPIRE a 5"])[..], [Some(Edit::SetDeadline { .. })]));
+    assert_matches!(edits_of(&store, &["EXPIRE a 5"])[..], [Some(Edit::SetDeadline { .. })]);
 }
 
 #[test]
@@ -267,7 +268,7 @@ fn rename_and_delete_write_no_pages() {
     let mut store = tiny_store();
     store.run(&format!("RPUSH a{}", " element".repeat(100)));
     let edits = edits_of(&store, &["RENAME a b"]);
-    assert!(matches!(edits[..], [Some(Edit::Detach), Some(Edit::Store { .. })]), "{edits:?}");
+    assert_matches!(edits[..], [Some(Edit::Detach), Some(Edit::Store { .. })]);
     assert_eq!(edits_of(&store, &["LSET a 50 x; RENAME a b; DEL b"]), [None, None]);
 }
 
@@ -277,7 +278,7 @@ fn watch_notices_an_earlier_call_of_the_pass() {
     let watched = vec![(Key::new("a").unwrap(), None)];
     let call = CallRequest { watched, ..request(&store, "INCR a") };
     let (replies, _) = run_pass(&store, &[call.clone(), call], 0);
-    assert!(matches!(replies[..], [Some(CallReply::Done(_)), Some(CallReply::WatchFailed)]));
+    assert_matches!(replies[..], [Some(CallReply::Done(_)), Some(CallReply::WatchFailed)]);
 }
 
 #[test]
@@ -293,7 +294,7 @@ fn call_beyond_a_limit_changes_nothing() {
         store.run("SETRANGE a 1000 x");
         store.limits = limits;
         let reply = store.call(&request(&store, "INCR n; COPY a b; GET b"));
-        assert!(matches!(&reply, CallReply::Refused(e) if show(e).contains(text)), "{reply:?}");
+        assert_matches!(&reply, CallReply::Refused(e) if show(e).contains(text));
         assert_eq!(store.rows().len(), 1);
     }
 }
@@ -343,7 +344,7 @@ fn command_without_a_right_is_noted_and_changes_nothing() {
     ] {
         let CallReply::Done(answer) = store.call(&request(&store, text)) else { panic!("{text}") };
         assert!(show(&answer.values[0]).starts_with("-NOPERM"), "{text}");
-        assert!(matches!(&answer.notes[..], [Note::Denied(name)] if text.starts_with(name)));
+        assert_matches!(&answer.notes[..], [Note::Denied(name)] if text.starts_with(name));
         assert_eq!(*store.rows(), before, "{text}");
     }
 }

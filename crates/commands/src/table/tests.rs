@@ -1,6 +1,7 @@
 //! The rules that every row of the table follows.
 
 use super::{Action, Command, Flags};
+use std::assert_matches;
 
 #[test]
 fn flags_have_the_flags_that_they_depend_on() {
@@ -55,7 +56,7 @@ fn flags_match_the_rest_of_the_row() {
             assert_eq!(group, "connection", "{name}");
         }
         if command.has(Flags::BLOCKING | Flags::REMOVES_ITEMS) {
-            assert!(matches!(command.action, Action::Run(_)), "{name}");
+            assert_matches!(command.action, Action::Run(_), "{name}");
         }
     }
 }

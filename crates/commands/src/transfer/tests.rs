@@ -2,6 +2,7 @@ use super::*;
 use crate::{CallLimits, MemoryStore};
 use flotilla_api::redis::Value;
 use flotilla_types::Key;
+use std::assert_matches;
 
 #[test]
 fn items_survive_json_commands_and_paging() {
@@ -33,7 +34,7 @@ fn items_survive_json_commands_and_paging() {
         let items = parse_items(value_type, json).expect("valid items");
         for command in add_commands(&key, value_type, &items) {
             let reply = store.run_words(&command);
-            assert!(matches!(reply, Value::Integer(_)), "{reply:?}");
+            assert_matches!(reply, Value::Integer(_));
         }
         let key = Key::new(key).expect("a key");
         let mut out = b"[".to_vec();

@@ -10,6 +10,7 @@ use flotilla_protocol::report::{GroupReport, Median};
 use flotilla_protocol::request::{Formats, NodeProfile};
 use flotilla_protocol::verdict::{Finding, Symptom};
 use flotilla_types::{ClusterId, Instant, Membership, NodeId, SLOT_COUNT, ShardId, Term};
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::num::NonZeroU32;
 use std::time::Duration;
@@ -152,7 +153,7 @@ fn more_members_than_replicas_spread_the_cluster() {
     cluster.stop(4);
     assert_eq!(cluster.run(HOURS), (8, vec![1, 2, 3]), "a member that is down counts");
     cluster.state.apply(&ControlCommand::RemoveNode { node: NodeId(4), removal: Removal::Dead });
-    assert!(matches!(cluster.run(1), (8, leaders) if leaders.len() == 1));
+    assert_matches!(cluster.run(1), (8, leaders) if leaders.len() == 1);
     assert_eq!(cluster.run(HOURS).0, 1);
 }
 
@@ -162,7 +163,7 @@ fn number_of_replicas_decides_in_both_directions() {
     cluster.load = 0;
     assert_eq!(cluster.run(1).0, 16);
     cluster.set_replicas(5);
-    assert!(matches!(cluster.run(HOURS), (1, leaders) if leaders.len() == 1));
+    assert_matches!(cluster.run(HOURS), (1, leaders) if leaders.len() == 1);
     cluster.set_replicas(3);
     assert_eq!(cluster.run(1), (16, vec![1, 2, 3, 4, 5]));
 }
@@ -230,7 +231,7 @@ fn cluster_of_an_earlier_release_keeps_its_rules_until_set_shards() {
     cluster.bytes = 3 * GIB;
     assert_eq!(cluster.run(HOURS), (4, vec![1, 2, 3]));
     cluster.set_shards(1);
-    assert!(matches!(cluster.run(1), (4, leaders) if leaders.len() == 1));
+    assert_matches!(cluster.run(1), (4, leaders) if leaders.len() == 1);
 }
 
 #[test]

@@ -6,6 +6,7 @@ use flotilla_protocol::probes::{Micros, Probes};
 use flotilla_protocol::request::NodeProfile;
 use flotilla_protocol::verdict::{Finding, Symptom};
 use flotilla_types::{ClusterId, IdMap, Instant, NodeId};
+use std::assert_matches;
 use std::time::Duration;
 
 #[derive(Default)]
@@ -406,7 +407,7 @@ fn flapping_node_keeps_its_verdict_beside_a_slower_one() {
     court.set_syncs(&[21, 1, 1]);
     court.wait(15);
     court.set_syncs(&[21, 45, 1]);
-    assert!(matches!(court.wait(6)[..], [(1, _)]));
+    assert_matches!(court.wait(6)[..], [(1, _)]);
 }
 
 #[test]

@@ -6,6 +6,7 @@ use crate::redis::Redis;
 use flotilla_api::redis::Value;
 use flotilla_client::encode_command;
 use flotilla_protocol::databases::DatabaseStatus;
+use std::assert_matches;
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};
 use std::time::{Duration, Instant};
@@ -210,7 +211,7 @@ fn confined_user_neither_sends_nor_lists_the_events_of_other_databases() {
         "PUBSUB NUMSUB __keyspace@N__:secret",
     ] {
         shop.run(&line.replace("@N", "@1"));
-        assert!(matches!(shop.try_run(&line.replace("@N", "@2")), Value::Error(_)), "{line}");
+        assert_matches!(shop.try_run(&line.replace("@N", "@2")), Value::Error(_), "{line}");
     }
 }
 

@@ -3,6 +3,7 @@
 use super::TestCluster;
 use crate::redis::Redis;
 use flotilla_api::redis::Value;
+use std::assert_matches;
 
 const IMPORT: [&str; 6] = ["import", "--documents", "--key-field", "name", "--key-prefix", "pkg:"];
 
@@ -73,7 +74,7 @@ fn put_stores_a_document_only_with_its_type() {
     let cluster = TestCluster::small();
     let mut redis = Redis::at(cluster.redis_address());
     cluster.succeed(&["put", "cart", r#"{"z": 1, "a": 2}"#, "--type", "json", "--ttl", "1h"]);
-    assert!(matches!(redis.run("TTL cart"), Value::Integer(1..=3600)));
+    assert_matches!(redis.run("TTL cart"), Value::Integer(1..=3600));
 
     let (code, _, error) = cluster.run(&["put", "cart", "{z}", "--type", "json"]);
     assert!(code == 2 && error.contains("invalid JSON"), "{error}");

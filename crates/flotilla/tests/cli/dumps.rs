@@ -4,6 +4,7 @@ use super::TestCluster;
 use crate::redis::Redis;
 use flotilla_api::redis::Value;
 use serde_json::json;
+use std::assert_matches;
 use std::fs::File;
 use std::process::Command;
 
@@ -24,13 +25,13 @@ fn dump_keeps_its_types_ttls_and_databases() {
 
     let mut redis = Redis::at(cluster.redis_address());
     assert_eq!(redis.run("HGET user:1 name"), Value::Bulk("Ann".into()));
-    assert!(matches!(redis.run("TTL user:1"), Value::Integer(600..=960)));
+    assert_matches!(redis.run("TTL user:1"), Value::Integer(600..=960));
     assert_eq!(redis.run("XLEN events"), Value::Integer(1));
     assert_eq!(redis.run("TTL events"), Value::Integer(-1));
     assert_eq!(redis.run("EXISTS idle vanished"), Value::Integer(1));
     redis.run("SELECT 3");
     assert_eq!(redis.run("SCARD long"), Value::Integer(12_000));
-    assert!(matches!(redis.run("TTL long"), Value::Integer(600..=960)));
+    assert_matches!(redis.run("TTL long"), Value::Integer(600..=960));
 }
 
 #[test]

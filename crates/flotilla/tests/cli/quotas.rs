@@ -6,6 +6,7 @@ use crate::block_on;
 use crate::redis::Redis;
 use flotilla_api::redis::Value;
 use flotilla_client::{Method, Request};
+use std::assert_matches;
 
 /// Fills database 0 far beyond its quota. Returns the warnings of `db set`.
 fn fill(cluster: &TestCluster) -> String {
@@ -98,7 +99,7 @@ fn named_worker_is_refused_only_at_a_higher_mark() {
     worker.commit(["SET e 1".into(), "SET f 1".into()]);
     let put = |number| format!("SET {{a}}{number} {}", "x".repeat(1 << 20));
     let count = (0..30).position(|number| is_full(worker.try_run(&put(number))));
-    assert!(matches!(count, Some(14..=17)), "{count:?}");
+    assert_matches!(count, Some(14..=17));
     worker.run("SET {a}0 shorter");
 }
 

@@ -6,6 +6,7 @@ use super::current_binary;
 use crate::cluster::TestCluster;
 use crate::redis::Redis;
 use flotilla_api::redis::Value;
+use std::assert_matches;
 
 const COUNT: i64 = 300;
 /// A century.
@@ -39,7 +40,7 @@ fn node_with_packed_writes_opens_whole() {
             assert_eq!(redis.run(&format!("GETBIT {round}/bits {}", 1_000 * n)), Value::Integer(1));
         }
         let ttl = redis.run(&format!("TTL {round}/expiring0"));
-        assert!(matches!(ttl, Value::Integer(1..=TTL_SECONDS)), "{ttl:?}");
+        assert_matches!(ttl, Value::Integer(1..=TTL_SECONDS));
         for (line, count) in [
             (format!("BITCOUNT {round}/bits"), COUNT),
             (format!("ZCOUNT {round}/ranking 0 0"), COUNT - 10),

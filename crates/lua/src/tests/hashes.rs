@@ -2,6 +2,7 @@
 
 use super::run;
 use flotilla_api::redis::Value;
+use std::assert_matches;
 
 /// Keys with one hash fill adjacent slots of a table, so `pairs` returns them in sequence.
 const COUNT_NEIGHBORS: &str = "
@@ -20,7 +21,7 @@ fn each_byte_of_a_long_string_changes_its_hash() {
             let rest = length - at - 1;
             let text = format!("local before, after = ('a'):rep({at}), ('a'):rep({rest})");
             let count = run(&(text + COUNT_NEIGHBORS));
-            assert!(matches!(count, Ok(Value::Integer(..64))), "byte {at} of {length}: {count:?}");
+            assert_matches!(count, Ok(Value::Integer(..64)), "byte {at} of {length}: {count:?}");
         }
     }
 }

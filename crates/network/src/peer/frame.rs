@@ -341,6 +341,7 @@ mod tests {
     use super::*;
     use flotilla_protocol::request::Reply;
     use flotilla_types::{ReplicaId, Tag, Version};
+    use std::assert_matches;
 
     fn reply(id: u64, length: usize) -> PeerMessage {
         let value = Bytes::from(vec![id as u8; length]);
@@ -463,7 +464,7 @@ mod tests {
             let mut messages = Vec::new();
             while reader.next(&mut wire, &mut messages).expect("valid frames") {}
             messages.retain(|message| !matches!(message, PeerMessage::Gone { .. }));
-            assert!(matches!(&messages[..], [PeerMessage::Report(read)] if *read == bytes));
+            assert_matches!(&messages[..], [PeerMessage::Report(read)] if *read == bytes);
         }
     }
 
@@ -502,8 +503,8 @@ mod tests {
             .concat()
         };
         assert_eq!(read(&framed(&[9])), Err(FrameError::Kind(9)));
-        assert!(matches!(read(&framed(&[])), Err(FrameError::Message(_))));
-        assert!(matches!(read(&framed(&[KIND_WHOLE, 255])), Err(FrameError::Message(_))));
+        assert_matches!(read(&framed(&[])), Err(FrameError::Message(_)));
+        assert_matches!(read(&framed(&[KIND_WHOLE, 255])), Err(FrameError::Message(_)));
     }
 
     #[test]

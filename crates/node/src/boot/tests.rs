@@ -3,6 +3,7 @@ use flotilla_state_machine::ReplicaState;
 use flotilla_storage::disk::SimulatedDisk;
 use flotilla_storage::log::{LogOptions, RaftLog};
 use flotilla_types::{LogIndex, Member, Membership, ReplicaId, Term};
+use std::assert_matches;
 use std::sync::Arc;
 
 const CLUSTER: ClusterId = ClusterId(9);
@@ -226,7 +227,7 @@ fn damaged_store_is_discarded_if_log_or_other_nodes_have_its_data() {
 
     let discard = BootStep::DiscardStore { damage: "a block".to_owned() };
     let states = [(replica(1), Ok(stored(&[1, 2, 3])))].into();
-    assert!(matches!(after_damage(purged(1), Ok(states)), Ok(BootStep::AskMembers(..))));
+    assert_matches!(after_damage(purged(1), Ok(states)), Ok(BootStep::AskMembers(..)));
     assert_eq!(
         after_damage(purged(2), Err("a list".to_owned())),
         Ok(discard),
@@ -256,11 +257,11 @@ fn damaged_store_may_have_replicas_that_log_lost() {
     let recovered =
         Recovered { replicas: Default::default(), may_hide_replicas: true, ..purged(1) };
     let states: StoredStates = [(replica(1), Ok(stored(&[1])))].into();
-    assert!(matches!(after_damage(recovered.clone(), Ok(states)), Ok(BootStep::Run(_))));
-    assert!(matches!(
+    assert_matches!(after_damage(recovered.clone(), Ok(states)), Ok(BootStep::Run(_)));
+    assert_matches!(
         after_damage(recovered, Err("a list".to_owned())),
         Err(BootError::LastReplicaDamaged { .. })
-    ));
+    );
 }
 
 #[test]

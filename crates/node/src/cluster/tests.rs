@@ -8,6 +8,7 @@ use flotilla_control::{ControlCommand, ControlState, NodeState};
 use flotilla_protocol::admin::{AdminAction, AdminRequest, RemovalMode};
 use flotilla_protocol::report::GroupReport;
 use flotilla_types::{GroupId, IdMap, Membership};
+use std::assert_matches;
 use std::time::Duration;
 
 struct TestCluster {
@@ -297,7 +298,7 @@ fn removals_are_decided_one_at_a_time() {
     assert_eq!((remove("n4", 1, 5), remove("n3", 2, 60)), (1, 0));
     hear_all(test.at(6));
     let replies = test.watch(&LEADER).replies;
-    assert!(matches!(replies[..], [(ReplyId(1), _)]), "{replies:?}");
+    assert_matches!(replies[..], [(ReplyId(1), _)]);
     assert!(proposals(&mut test).is_empty(), "the first may still be committed");
     assert!(test.cx.control.nodes.values().all(|record| record.state == NodeState::Active));
 }
@@ -318,7 +319,7 @@ fn status_requests_share_a_round_but_use_no_earlier_report() {
         }
         let asks = test.watch(&LEADER).messages;
         for (node, message) in &asks {
-            assert!(matches!(message, PeerMessage::ReportAsk));
+            assert_matches!(message, PeerMessage::ReportAsk);
             assert!(test.cluster.take_status_requests(&test.cx).is_empty(), "{node} may be dead");
             test.hear(node.0, IdMap::new());
         }

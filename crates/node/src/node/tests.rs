@@ -21,6 +21,7 @@ use flotilla_types::{
     Condition, Edit, Key, KeyRange, Membership, Mutation, MutationResult, ReplicaKey, RequestId,
     Space, Timestamp,
 };
+use std::assert_matches;
 
 /// A node with a replica of the shard, in a control state.
 pub(super) fn start(control: &ControlState, membership: Membership) -> Node {
@@ -175,14 +176,11 @@ fn drain(name: &str) -> Request {
 fn acknowledged_write_is_read() {
     let mut alone = Alone::start();
     let key = Key::new("k").expect("short");
-    assert!(matches!(alone.ask(get()), Reply::Absent));
+    assert_matches!(alone.ask(get()), Reply::Absent);
     let written = alone.ask(Request::Write(Mutation::put(key, "v")));
-    assert!(
-        matches!(written, Reply::Written(MutationResult::Put { created: true, .. })),
-        "{written:?}"
-    );
+    assert_matches!(written, Reply::Written(MutationResult::Put { created: true, .. }));
     let read = alone.ask(get());
-    assert!(matches!(&read, Reply::Value { value, .. } if value == "v"), "{read:?}");
+    assert_matches!(&read, Reply::Value { value, .. } if value == "v");
 }
 
 #[test]
@@ -213,7 +211,7 @@ fn spaces_and_types_wait_for_the_end_of_the_upgrade() {
     let put = Mutation { request_id: Some(RequestId(1)), ..Mutation::put(plain, "v") };
     let conditional = Mutation { condition: Condition::ALWAYS.and_string(), ..put.clone() };
     let first = alone.ask(Request::Write(conditional));
-    assert!(matches!(first, Reply::Written(MutationResult::Put { .. })), "{first:?}");
+    assert_matches!(first, Reply::Written(MutationResult::Put { .. }));
     assert_eq!(alone.ask(Request::Write(put)), first);
 }
 
@@ -322,21 +320,16 @@ fn node_that_shuts_down_notifies_others_before_it_hands_over() {
     node.flush(at(0));
     node.handle(Event::ShutDown, at(5));
     let messages = node.flush(at(5)).messages;
-    assert!(
-        matches!(
-            messages.first(),
-            Some((_, PeerMessage::Degraded { reason: DegradedReason::ShuttingDown }))
-        ),
+    assert_matches!(
+        messages.first(),
+        Some((_, PeerMessage::Degraded { reason: DegradedReason::ShuttingDown })),
         "{messages:?}"
     );
     node.handle(request(1, get()), at(5));
     let replies = node.flush(at(5)).replies;
-    assert!(
-        matches!(
-            &replies[..],
-            [(_, Reply::Failed(Failure { reason: FailureReason::ShuttingDown, .. }))]
-        ),
-        "{replies:?}"
+    assert_matches!(
+        &replies[..],
+        [(_, Reply::Failed(Failure { reason: FailureReason::ShuttingDown, .. }))]
     );
 }
 

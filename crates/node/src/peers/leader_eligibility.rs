@@ -295,6 +295,7 @@ fn lasts(job: Option<OldestJob>, ticks_min: u32) -> bool {
 mod tests {
     use super::*;
     use crate::node::TICK;
+    use std::assert_matches;
 
     fn at(ms: u64) -> Instant {
         Instant::ZERO + Duration::from_millis(ms)
@@ -316,7 +317,7 @@ mod tests {
         run(&mut eligibility, stall - 20, 2 * stall - 40, Some(2));
         assert_eq!(eligibility.slow, None);
         run(&mut eligibility, 2 * stall - 40, 2 * stall + 40, Some(2));
-        assert!(matches!(eligibility.slow, Some((DegradedReason::SlowDisk, _))), "{eligibility:?}");
+        assert_matches!(eligibility.slow, Some((DegradedReason::SlowDisk, _)), "{eligibility:?}");
         run(&mut eligibility, 2 * stall + 40, 2 * stall + 10_000, None);
         assert!(eligibility.slow.is_some());
         run(&mut eligibility, 2 * stall + 10_000, 2 * stall + 10_100, None);
@@ -373,8 +374,9 @@ mod tests {
         run(&mut eligibility, 5_000, 5_100, Some(1));
         assert_eq!(eligibility.slow, None);
         run(&mut eligibility, 6_000, 6_100, None);
-        assert!(
-            matches!(eligibility.slow, Some((DegradedReason::StandsStill, _))),
+        assert_matches!(
+            eligibility.slow,
+            Some((DegradedReason::StandsStill, _)),
             "{eligibility:?}"
         );
     }

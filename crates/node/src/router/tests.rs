@@ -13,6 +13,7 @@ use flotilla_protocol::scan::{PageFill, ScanPart, ScanRequest};
 use flotilla_protocol::terms::{Privileges, Relief, ReservationId};
 use flotilla_protocol::transaction::{Part, Prepare, ShardWrite, TransactionId};
 use flotilla_types::{IdMap, Key, KeyRange, Mutation, Operation, Term, Transaction};
+use std::assert_matches;
 
 struct TestRouter {
     cx: Context,
@@ -109,20 +110,17 @@ fn forwards(effects: Effects) -> Vec<(NodeId, Forward)> {
 fn request_goes_to_leader() {
     let mut test = TestRouter::new(Some(follower_of(2)));
     let forwarded = test.route(1, get(), 0);
-    assert!(
-        matches!(
-            forwarded[..],
-            [(NodeId(2), Forward { term: Some(Term(2)), may_relay: false, .. })]
-        ),
-        "{forwarded:?}"
+    assert_matches!(
+        forwarded[..],
+        [(NodeId(2), Forward { term: Some(Term(2)), may_relay: false, .. })]
     );
     let replies = test.reply(NodeId(2), forwarded[0].1.id, Reply::Absent, 0).replies;
-    assert!(matches!(replies[..], [(ReplyId(1), Reply::Absent)]), "{replies:?}");
+    assert_matches!(replies[..], [(ReplyId(1), Reply::Absent)]);
 
     let mut test = TestRouter::new(Some(LEADER));
     assert!(test.route(1, get(), 0).is_empty());
     let served = test.turn.follow_ups.pop();
-    assert!(matches!(served, Some(FollowUp::Serve(local)) if local.group == SHARD.group));
+    assert_matches!(served, Some(FollowUp::Serve(local)) if local.group == SHARD.group);
 }
 
 #[test]
@@ -178,12 +176,9 @@ fn forwarded_write_is_not_repeated_after_connection_is_lost() {
     test.route(2, get(), 0);
     let replies =
         test.call(0, |router, _, cx, turn| router.handle_link_down(NodeId(2), cx, turn)).replies;
-    assert!(
-        matches!(
-            &replies[..],
-            [(ReplyId(1), Reply::Failed(Failure { outcome: Outcome::Unknown, .. }))]
-        ),
-        "{replies:?}"
+    assert_matches!(
+        &replies[..],
+        [(ReplyId(1), Reply::Failed(Failure { outcome: Outcome::Unknown, .. }))]
     );
     assert_eq!(test.router.parked[&SHARD.group].len(), 1, "the read waits for another leader");
 }
@@ -208,10 +203,7 @@ fn old_hint_is_not_passed_on() {
             router.handle_forward(NodeId(3), forward, local, cx, turn)
         })
         .messages;
-    assert!(
-        matches!(sent[..], [(_, PeerMessage::Reply { leader: Some(NodeId(2)), .. })]),
-        "{sent:?}"
-    );
+    assert_matches!(sent[..], [(_, PeerMessage::Reply { leader: Some(NodeId(2)), .. })]);
 }
 
 #[test]
@@ -258,7 +250,7 @@ fn former_leader_of_a_learner_relays_to_the_next_one() {
     let mut test = TestRouter::new(Some(LocalReplica { voter_term: None, ..follower_of(2) }));
     test.cx.peers.handle_link_down(NodeId(3), at(0).instant);
     test.router.note_not_leader(SHARD.group, NodeId(2), Some(NodeId(3)), &test.cx);
-    assert!(matches!(test.route(1, get(), 5)[..], [(NodeId(2), Forward { may_relay: true, .. })]));
+    assert_matches!(test.route(1, get(), 5)[..], [(NodeId(2), Forward { may_relay: true, .. })]);
 }
 
 #[test]
@@ -435,7 +427,7 @@ fn voter_with_a_former_leader_asks_through_a_relay_before_it_campaigns() {
         router.handle_reply(NodeId(2), (id, refusal, Some(NodeId(3))), local, cx, turn)
     });
     let next = test.route(2, get(), 0);
-    assert!(matches!(next[..], [(NodeId(2), Forward { may_relay: true, .. })]), "{next:?}");
+    assert_matches!(next[..], [(NodeId(2), Forward { may_relay: true, .. })]);
 }
 
 #[test]
@@ -447,7 +439,7 @@ fn operator_request_that_a_leader_may_have_applied_ends_as_unknown() {
     assert_eq!(test.route(1, request, 0).len(), 1);
     test.call(0, |router, _, cx, turn| router.handle_link_down(NodeId(2), cx, turn));
     let replies = test.call(60, |router, _, cx, turn| router.expire(cx, turn)).replies;
-    assert!(matches!(replies[..], [(_, Reply::Failed(Failure { outcome: Outcome::Unknown, .. }))]));
+    assert_matches!(replies[..], [(_, Reply::Failed(Failure { outcome: Outcome::Unknown, .. }))]);
 }
 
 /// Its connection would repeat it, although the node of that connection may have seen no fault.

@@ -16,6 +16,7 @@ use flotilla_types::{
     Change, Check, Condition, Edit, Entry, EntryKind, Expected, Instant, Key, Lifetime, LogIndex,
     Membership, Mutation, NodeId, Operation, Rng, Tag, Term, Timestamp, Transaction, Ttl, Version,
 };
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
@@ -162,7 +163,7 @@ fn step_of_a_snapshot_reads_its_view_after_later_jobs() {
     let read =
         |first| StoreJob::ReadSnapshot { transfer: 1, replica: SHARD, first, bytes_max: 1 << 20 };
     let first = worker.run(read(true));
-    assert!(matches!(first, Some(StoreEvent::SnapshotChunk { chunk: Some(_), .. })));
+    assert_matches!(first, Some(StoreEvent::SnapshotChunk { chunk: Some(_), .. }));
     let Some(StoreEvent::ViewReady(step)) = worker.run(read(false)) else {
         panic!("the apply thread has read the chunk")
     };

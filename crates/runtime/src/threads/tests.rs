@@ -17,6 +17,7 @@ use flotilla_types::{
     Entry, EntryKind, GroupId, Key, LogIndex, Membership, Mutation, Pools, ReplicaId, ReplicaKey,
     Term, Timestamp,
 };
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
@@ -261,7 +262,7 @@ fn cold_rows_of_writes_are_read_in_parallel_and_once() {
         disk.close_after(serial_reads);
         worker.look_ahead([&job]);
         std::thread::scope(|scope| {
-            scope.spawn(|| assert!(matches!(worker.run(job), Some(StoreEvent::Applied(_)))));
+            scope.spawn(|| assert_matches!(worker.run(job), Some(StoreEvent::Applied(_))));
             wait_until(|| disk.arrived() == serial_reads + WINDOW_ROWS);
             disk.open();
         });
@@ -281,6 +282,6 @@ fn spare_cores_read_old_rows_without_a_slow_disk() {
     worker.set_prefetcher(prefetcher.with_spare_cores(4));
     let job = puts(3, 1..101, 20);
     worker.look_ahead([&job]);
-    assert!(matches!(worker.run(job), Some(StoreEvent::Applied(_))));
+    assert_matches!(worker.run(job), Some(StoreEvent::Applied(_)));
     assert_eq!(setup.readers.pools().prefetched_rows(), 100);
 }

@@ -5,6 +5,7 @@ use crate::{Answer, Changes, Scan, Statistics, Step, Write};
 use flotilla_api::redis::Value;
 use flotilla_commands::{CallLimits, MemoryStore, testing};
 use flotilla_types::{Key, Tag, Timestamp};
+use std::assert_matches;
 use std::time::Duration;
 
 fn scan_step() -> Scan {
@@ -69,7 +70,7 @@ fn match_with_an_expired_field_must_be_purged() {
         let scan = Scan { requested_at: Timestamp(store.now().0 + ms), ..scan_step() };
         index.run(&index.shards[0], &["*".into()], Step::Scan(scan)).unwrap()
     };
-    assert!(matches!(answer_at(99), Answer::Scanned(_)));
+    assert_matches!(answer_at(99), Answer::Scanned(_));
     assert_eq!(answer_at(100), Answer::Due(vec![Key::new("a").unwrap()]));
 }
 

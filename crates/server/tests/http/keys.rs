@@ -4,6 +4,7 @@ use super::client::with_server;
 use flotilla_listener::ListenerOptions;
 use flotilla_protocol::request::Request;
 use flotilla_types::{Change, Mutation, RequestId, Ttl};
+use std::assert_matches;
 use std::time::Duration;
 
 #[test]
@@ -165,10 +166,10 @@ fn values_of_any_size_are_stored_unchanged() {
         for length in [1, 4095, 8192, 65_536, 65_537, 1 << 20, 8 << 20] {
             let value: String =
                 (0..length).map(|n| char::from(b'a' + (n * 7 / 3 % 26) as u8)).collect();
-            assert!(matches!(
+            assert_matches!(
                 server.request("PUT", "/v1/kv/big", &[], &value).await.status,
                 200 | 201
-            ));
+            );
             assert!(server.get("/v1/kv/big").await.body == value.as_bytes(), "{length} bytes");
         }
     });

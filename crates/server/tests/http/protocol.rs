@@ -2,6 +2,7 @@
 
 use super::client::{Server, with_server};
 use flotilla_listener::ListenerOptions;
+use std::assert_matches;
 use tokio::io::AsyncWriteExt;
 
 /// Sends `text` and returns the statuses of all responses until the connection ends.
@@ -99,7 +100,7 @@ fn ambiguous_framing_ends_the_connection() {
                 "PUT /v1/kv/a HTTP/1.1\r\nHost: \
                  localhost\r\n{head}\r\n\r\n1\r\nx\r\n0\r\n\r\n{next}"
             );
-            assert!(matches!(statuses(&server, &text).await[..], [200 | 201]), "{head}");
+            assert_matches!(statuses(&server, &text).await[..], [200 | 201], "{head}");
         }
         assert_eq!(server.node.seen.borrow().len(), 2);
         // Equal lengths are allowed.

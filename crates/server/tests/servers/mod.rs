@@ -3,6 +3,7 @@
 use crate::http::client::{Response, request};
 use flotilla_config::{ServerConfig, Settings};
 use flotilla_server::{ServerError, Started, run};
+use std::assert_matches;
 use std::future::Future;
 use std::path::Path;
 use std::time::Duration;
@@ -114,7 +115,7 @@ impl Server {
     /// Writes a key. A write with unknown outcome is repeated, which is harmless.
     pub(crate) async fn put(&self, key: &str, value: &str) {
         let (status, response) = self.ask_leader("PUT", &format!("/v1/kv/{key}"), value).await;
-        assert!(matches!(status, 200 | 201), "{key}: {status} {response}");
+        assert_matches!(status, 200 | 201, "{key}: {status} {response}");
     }
 
     /// Creates a user that reads `r/`, writes `w/`, and does both with `rw/`. Returns its token.

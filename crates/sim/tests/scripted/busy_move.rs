@@ -9,6 +9,7 @@ use flotilla_sim::scenario::{Latency, Scenario};
 use flotilla_sim::verdict::views;
 use flotilla_sim::world::World;
 use flotilla_types::{Key, Mutation, Slots};
+use std::assert_matches;
 use std::time::Duration;
 
 fn hosts_of_shard(world: &World) -> Vec<usize> {
@@ -95,7 +96,7 @@ fn only_a_snapshot_that_a_majority_needs_ignores_the_rate_limit() {
         run_for(&mut world, seconds(4));
         let write = |world: &mut World, key| {
             let reply = request(world, first, put(key), seconds(5));
-            assert!(matches!(reply, Some(Reply::Written(_))), "{hosts} nodes: {reply:?}");
+            assert_matches!(reply, Some(Reply::Written(_)), "{hosts} nodes: {reply:?}");
         };
         for key in keys_in(Slots::ALL).take(128) {
             write(&mut world, key);

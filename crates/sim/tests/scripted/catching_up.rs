@@ -10,6 +10,7 @@ use flotilla_sim::verdict;
 use flotilla_sim::world::World;
 use flotilla_storage::disk::Disk;
 use flotilla_types::{Key, Mutation};
+use std::assert_matches;
 use std::time::Duration;
 
 const VALUE_BYTES: usize = 8 << 10;
@@ -34,7 +35,7 @@ fn put(world: &mut World, host: HostNumber, number: u32) {
     let key = Key::new(format!("k{}", number % 256)).expect("a key");
     let write = Request::Write(Mutation::put(key, vec![number as u8; VALUE_BYTES]));
     let reply = request(world, host, write, seconds(10));
-    assert!(matches!(reply, Some(Reply::Written(_))), "{reply:?}");
+    assert_matches!(reply, Some(Reply::Written(_)));
 }
 
 /// Starts the node under writes. Returns the snapshots that it has installed when it is ready.

@@ -7,6 +7,7 @@ use flotilla_protocol::admin::{AdminAction, Credentials};
 use flotilla_protocol::request::{Reply, Request};
 use flotilla_sim::world::{SimEvent, World};
 use flotilla_types::{Key, Mutation, Operation, Slots, Timestamp, Transaction, Ttl};
+use std::assert_matches;
 
 const YEAR_MS: i64 = 365 * 86_400_000;
 
@@ -23,7 +24,7 @@ fn set_clocks(world: &mut World, offset_ms: i64) {
 fn put(world: &mut World, ttl: Ttl) {
     let write = Request::Write(Mutation::put_with_ttl(key(), "v", ttl));
     let reply = request(world, 0, write, seconds(5));
-    assert!(matches!(reply, Some(Reply::Written(_))), "{reply:?}");
+    assert_matches!(reply, Some(Reply::Written(_)));
 }
 
 fn exists_after(world: &mut World, wait_seconds: u64) -> bool {

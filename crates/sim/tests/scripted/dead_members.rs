@@ -12,6 +12,7 @@ use flotilla_sim::trace::Lines;
 use flotilla_sim::verdict::views;
 use flotilla_sim::world::World;
 use flotilla_types::{GroupId, Key, Mutation, Timestamp};
+use std::assert_matches;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -55,7 +56,7 @@ fn ten_machines_in_a_row_are_replaced_under_new_names() {
     for dead in 0..10 {
         let reply =
             request(&mut world, dead, Request::Write(Mutation::put(key(dead), "v")), seconds(5));
-        assert!(matches!(reply, Some(Reply::Written(_))), "{reply:?}");
+        assert_matches!(reply, Some(Reply::Written(_)));
         world.kill(dead, true);
         join(&mut world, dead + 3);
         SteadyClients::on([dead + 1]).succeed_for(&mut world, seconds(18));
@@ -69,7 +70,7 @@ fn ten_machines_in_a_row_are_replaced_under_new_names() {
     }
     for round in 0..10 {
         let reply = request(&mut world, 10, Request::Get { key: key(round) }, seconds(10));
-        assert!(matches!(reply, Some(Reply::Value { .. })), "{reply:?}");
+        assert_matches!(reply, Some(Reply::Value { .. }));
     }
     for host in &mut world.hosts[10..] {
         assert_ne!(host.running().expect("it runs").node.view().time(), Timestamp(0));

@@ -4,6 +4,7 @@ use flotilla_control::{ControlCommand, ShardRules};
 use flotilla_sim::fleet::incidents::Incident;
 use flotilla_sim::fleet::{Fleet, FleetSize, scale};
 use flotilla_types::{GroupId, NodeId};
+use std::assert_matches;
 use std::time::Duration;
 
 #[test]
@@ -16,7 +17,7 @@ fn thousand_nodes_double_and_lose_a_zone() {
         nodes.push(result.nodes);
     });
     assert_eq!(result, Ok(()));
-    assert!(matches!(nodes[..], [999, 1_999, 1_799 | 1_800]), "{nodes:?}");
+    assert_matches!(nodes[..], [999, 1_999, 1_799 | 1_800]);
 }
 
 fn repair_time(incident: Incident, nodes: u64, shards: u32) -> Duration {

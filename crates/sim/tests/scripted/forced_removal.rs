@@ -11,6 +11,7 @@ use flotilla_sim::machine::host::FlippedRow;
 use flotilla_sim::verdict;
 use flotilla_sim::world::{SimEvent, World};
 use flotilla_types::{Key, Mutation, ReplicaKey};
+use std::assert_matches;
 use std::time::Duration;
 
 #[test]
@@ -18,7 +19,7 @@ fn forced_removal_is_refused_beside_a_damaged_voter() {
     let mut world = start(quiet(3, 1));
     let key = Key::new("the key").expect("short");
     let put = Request::Write(Mutation::put(key.clone(), "v"));
-    assert!(matches!(request(&mut world, 0, put, seconds(5)), Some(Reply::Written(_))));
+    assert_matches!(request(&mut world, 0, put, seconds(5)), Some(Reply::Written(_)));
     let leads = leader(&world, GROUP).expect("the group has a leader");
     let [damaged, down] = [1, 2].map(|step| (leads + step) % 3);
     let remove = |world: &mut World, dry_run| {
@@ -58,6 +59,6 @@ fn forced_removal_is_refused_beside_a_damaged_voter() {
     world.schedule(Duration::ZERO, SimEvent::Start(down, world.hosts[down].incarnation));
     world.run_until(world.now + seconds(30));
     let reply = request(&mut world, damaged, Request::Get { key }, seconds(5));
-    assert!(matches!(&reply, Some(Reply::Value { value, .. }) if value == "v"), "{reply:?}");
+    assert_matches!(&reply, Some(Reply::Value { value, .. }) if value == "v");
     assert!(world.violation.is_none(), "{:?}", world.violation);
 }

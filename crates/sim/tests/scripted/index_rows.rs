@@ -24,6 +24,7 @@ use flotilla_types::index::{IndexId, IndexStage, LAG_COST_MAX, ShardIndex};
 use flotilla_types::{
     Change, Edit, GroupId, Key, Lifetime, Mutation, Space, Tag, Timestamp, ValueType, Version,
 };
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -47,7 +48,7 @@ fn store((key, text): (Key, Bytes)) -> Mutation {
 fn write(world: &mut World, mutation: Mutation) {
     let reply = send(world, 0, Request::Write(mutation), seconds(9));
     run_until(world, |_| reply.borrow().is_some());
-    assert!(matches!(reply.take(), Some(Reply::Written(_))));
+    assert_matches!(reply.take(), Some(Reply::Written(_)));
 }
 
 fn run_until(world: &mut World, mut is_done: impl FnMut(&World) -> bool) {

@@ -14,6 +14,7 @@ use flotilla_sim::trace::Lines;
 use flotilla_sim::verdict::desired;
 use flotilla_sim::world::{ReplySlot, SimEvent, World};
 use flotilla_types::{Key, KeyRange, Mutation};
+use std::assert_matches;
 use std::time::Duration;
 
 #[test]
@@ -155,6 +156,6 @@ fn scan_ends_although_some_split_ends_in_each_of_its_round_trips() {
     assert!(control.layout.ended.iter().sum::<u64>() > 20, "{:?}", control.layout.ended);
     for scan in scans {
         let reply = scan.take();
-        assert!(matches!(&reply, Some(Reply::Page(page)) if page.items.len() == KEYS), "{reply:?}");
+        assert_matches!(&reply, Some(Reply::Page(page)) if page.items.len() == KEYS);
     }
 }

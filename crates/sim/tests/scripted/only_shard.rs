@@ -8,6 +8,7 @@ use flotilla_protocol::request::{Reply, Request};
 use flotilla_sim::scenario::Latency;
 use flotilla_sim::world::World;
 use flotilla_types::{Change, Edit, Key, Mutation, Operation, Space, Timestamp, Transaction, Ttl};
+use std::assert_matches;
 use std::time::Duration;
 
 const KEYS: u64 = 36_000;
@@ -25,7 +26,7 @@ fn fill(world: &mut World, ttl: Option<Ttl>) {
     for first in (0..KEYS).step_by(3_000) {
         let transaction = Transaction::of((first..first + 3_000).map(put).collect());
         let reply = request(world, 0, Request::Transaction(Box::new(transaction)), seconds(3));
-        assert!(matches!(reply, Some(Reply::Transaction(_))), "{reply:?}");
+        assert_matches!(reply, Some(Reply::Transaction(_)));
     }
     // An idle node would sleep through its ticks.
     for host in 0..3 {

@@ -8,6 +8,7 @@ use flotilla_sim::injection::Ending;
 use flotilla_sim::verdict::{desired, views};
 use flotilla_sim::world::World;
 use flotilla_types::{GroupId, Outcome};
+use std::assert_matches;
 
 const COORDINATOR: usize = 3;
 
@@ -37,7 +38,7 @@ fn resume_after_removal(format_level: u32) -> usize {
     run_for(&mut world, seconds(5));
     for key in keys {
         let read = request(&mut world, control_leader, Request::Get { key }, seconds(5));
-        assert!(matches!(&read, Some(Reply::Value { value, .. }) if value == "1"), "{read:?}");
+        assert_matches!(&read, Some(Reply::Value { value, .. }) if value == "1");
     }
     match reply.take() {
         // The sessions still have the votes.

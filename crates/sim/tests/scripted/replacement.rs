@@ -5,6 +5,7 @@ use super::{request, seconds};
 use flotilla_protocol::request::{Reply, Request};
 use flotilla_sim::world::{SimEvent, World};
 use flotilla_types::{Key, Mutation};
+use std::assert_matches;
 use std::time::Duration;
 
 #[track_caller]
@@ -36,7 +37,7 @@ fn all_shards_survive_another_loss_once_the_replacement_is_ready() {
         for number in 0..40 {
             let put = Mutation::put(Key::new(format!("key {number}")).expect("short"), "v");
             let reply = request(&mut world, 2, Request::Write(put), seconds(10));
-            assert!(matches!(reply, Some(Reply::Written(_))), "slow: {is_slow}: {reply:?}");
+            assert_matches!(reply, Some(Reply::Written(_)), "slow: {is_slow}: {reply:?}");
         }
     }
 }

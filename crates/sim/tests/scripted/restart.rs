@@ -6,6 +6,7 @@ use flotilla_protocol::request::{Reply, Request};
 use flotilla_sim::scenario::Scenario;
 use flotilla_sim::world::{SimEvent, World};
 use flotilla_types::{Mutation, Slots, Ttl};
+use std::assert_matches;
 use std::time::Duration;
 
 #[test]
@@ -35,7 +36,7 @@ fn with_expiring_key(scenario: Scenario) -> (World, usize) {
     let mut world = start(scenario);
     let host = leader(&world, GROUP).expect("a leader");
     let reply = request(&mut world, host, put_for(Duration::from_millis(400)), seconds(1));
-    assert!(matches!(reply, Some(Reply::Written(_))), "{reply:?}");
+    assert_matches!(reply, Some(Reply::Written(_)));
     (world, host)
 }
 
@@ -99,7 +100,7 @@ fn requests_wait_for_a_leader_that_is_about_to_learn_the_time() {
         reply.take()
     };
     let reply = answer(put_for(seconds(60)));
-    assert!(matches!(reply, Some(Reply::Written(_))), "{reply:?}");
+    assert_matches!(reply, Some(Reply::Written(_)));
     assert_eq!(answer(get()), Some(Reply::Absent));
 }
 
@@ -113,7 +114,7 @@ fn restart_of_any_node_fails_no_write_with_a_ttl() {
             world.start(host);
             for _ in 0..20 {
                 let reply = request(&mut world, host, put_for(seconds(60)), seconds(10));
-                assert!(matches!(reply, Some(Reply::Written(_))), "{host} of {hosts}: {reply:?}");
+                assert_matches!(reply, Some(Reply::Written(_)), "{host} of {hosts}: {reply:?}");
                 run_for(&mut world, Duration::from_millis(100));
             }
         }

@@ -4,6 +4,7 @@ use super::driver::{key_in, quiet, run_for, send, start};
 use super::{GROUP, leader, request, seconds};
 use flotilla_protocol::request::{Failure, Reply, Request};
 use flotilla_types::{Change, Mutation, MutationResult, PlantedFault, Slots};
+use std::assert_matches;
 
 /// The result of the second of two increments, which its node must settle.
 fn second_count(plant: Option<PlantedFault>) -> i64 {
@@ -39,7 +40,7 @@ fn result_is_forgotten_if_the_clock_of_a_restarted_node_goes_back_while_a_write_
     let first = leader(&world, GROUP).expect("a leader");
     let host = (first + 1) % 3;
     let put = || Request::Write(Mutation::put(key_in(Slots::ALL), "v"));
-    assert!(matches!(request(&mut world, host, put(), seconds(5)), Some(Reply::Written(_))));
+    assert_matches!(request(&mut world, host, put(), seconds(5)), Some(Reply::Written(_)));
     world.kill(host, false);
     world.start(host);
     run_for(&mut world, seconds(3));

@@ -5,6 +5,7 @@ use super::{request, seconds};
 use flotilla_protocol::request::{Reply, Request};
 use flotilla_sim::scenario::Latency;
 use flotilla_types::{Edit, Key, Mutation, Operation, Outcome, Transaction};
+use std::assert_matches;
 use std::time::Duration;
 
 #[test]
@@ -22,7 +23,7 @@ fn surplus_rewrites_are_not_applied_and_other_keys_stay_usable() {
     scenario.node.memory.checkpoint_bytes = 1 << 20;
     let mut world = start(scenario);
     let reply = request(&mut world, 0, put("big", 2 << 20), seconds(10));
-    assert!(matches!(reply, Some(Reply::Written(_))), "{reply:?}");
+    assert_matches!(reply, Some(Reply::Written(_)));
     world.scenario.store = Latency { min_us: 100_000, max_us: 100_000 };
     for _ in 0..200 {
         send(&mut world, 0, rewrite("big"), seconds(16));
@@ -33,7 +34,7 @@ fn surplus_rewrites_are_not_applied_and_other_keys_stay_usable() {
     }
     for other in [put("small", 1), rewrite("small")] {
         let reply = request(&mut world, 0, other, seconds(5));
-        assert!(matches!(reply, Some(Reply::Written(_))), "{reply:?}");
+        assert_matches!(reply, Some(Reply::Written(_)));
     }
     assert!(world.violation.is_none(), "{:?}", world.violation);
 }

@@ -15,6 +15,7 @@ use flotilla_sim::verdict;
 use flotilla_sim::world::World;
 use flotilla_storage::store::StateStore;
 use flotilla_types::{Change, GroupId, Key, Mutation, ReplicaKey};
+use std::assert_matches;
 use std::ops::Range;
 use std::time::Duration;
 
@@ -33,7 +34,7 @@ fn key(number: u64) -> Key {
 
 fn write(world: &mut World, mutation: Mutation) {
     let reply = request(world, 0, Request::Write(mutation), seconds(10));
-    assert!(matches!(reply, Some(Reply::Written(_))), "{reply:?}");
+    assert_matches!(reply, Some(Reply::Written(_)));
 }
 
 fn put_all(world: &mut World, numbers: Range<u64>, byte: u8) {

@@ -8,6 +8,7 @@ use flotilla_protocol::keyspace::even_range;
 use flotilla_protocol::request::{Reply, Request};
 use flotilla_sim::verdict::desired;
 use flotilla_types::{GroupId, Key, Mutation, MutationResult};
+use std::assert_matches;
 use std::time::Duration;
 
 #[test]
@@ -28,10 +29,10 @@ fn replica_without_new_entries_reports_its_lag() {
     assert!(lag(&mut world) <= 300, "it has all entries");
     world.isolated = Some((GROUP, behind));
     let put = Request::Write(Mutation::put(key.clone(), "x"));
-    assert!(matches!(
+    assert_matches!(
         request(&mut world, leads, put, seconds(5)),
         Some(Reply::Written(MutationResult::Put { .. }))
-    ));
+    );
     world.run_until(world.now + seconds(10));
     let reported = lag(&mut world);
     assert!(
@@ -58,5 +59,5 @@ fn replica_that_has_missed_its_new_slots_leaves_the_read_to_its_leader() {
     run_for(&mut world, seconds(5));
     let read = Request::GetStale { key: key_in(even_range(1, 2)) };
     let reply = request(&mut world, behind, read, seconds(5));
-    assert!(matches!(reply, Some(Reply::Stale { .. })), "{reply:?}");
+    assert_matches!(reply, Some(Reply::Stale { .. }));
 }

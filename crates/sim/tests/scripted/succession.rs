@@ -11,6 +11,7 @@ use flotilla_sim::scenario::Scenario;
 use flotilla_sim::trace::Lines;
 use flotilla_sim::world::{Load, World};
 use flotilla_types::{Key, Mutation, Slots};
+use std::assert_matches;
 use std::time::Duration;
 
 const EXTRA_PAUSE_MAX: Duration = Duration::from_millis(300);
@@ -100,7 +101,7 @@ fn fail(world: &mut World, host: HostNumber, fault: Fault, client: HostNumber) -
     }
     let start = world.now;
     let reply = request(world, client, put(Key::new("next").expect("a key")), seconds(10));
-    assert!(matches!(reply, Some(Reply::Written(_))), "{reply:?}");
+    assert_matches!(reply, Some(Reply::Written(_)));
     world.now.since(start)
 }
 
@@ -135,7 +136,7 @@ fn pauses(layout: Layout, reason: Reason, fault: Fault, seed: u64) -> [Duration;
         let client = followers.clone().find(|host| !steps_back(host)).expect("a healthy follower");
         let pause = fail(&mut world, old, fault, client);
         let read = request(&mut world, client, Request::Get { key: last }, seconds(10));
-        assert!(matches!(read, Some(Reply::Value { .. })), "{read:?}");
+        assert_matches!(read, Some(Reply::Value { .. }));
         run_for(&mut world, seconds(12));
         assert!(leader(&world, GROUP).is_some_and(|new| new != old && !steps_back(&new)));
         pause

@@ -11,6 +11,7 @@ use flotilla_sim::world::{Load, World};
 use flotilla_types::{
     Change, GroupId, Key, Mutation, Operation, OperationResult, Outcome, ShardId, Transaction, Ttl,
 };
+use std::assert_matches;
 use std::time::Duration;
 
 const STEP: Duration = Duration::from_millis(2);
@@ -150,16 +151,16 @@ fn keys_stay_locked_while_a_participant_is_down() {
         failure.detail
     );
     let stale = request(&mut world, first, Request::GetStale { key: key_in(0) }, seconds(1));
-    assert!(matches!(stale, Some(Reply::Stale { lag_ms: 3_000.., .. })), "{stale:?}");
+    assert_matches!(stale, Some(Reply::Stale { lag_ms: 3_000.., .. }));
 
     world.last_messages = None;
     world.heal();
     world.wait_until_converged();
     assert!(views(&world).iter().all(|(_, view)| view.prepared == 0));
-    assert!(matches!(
+    assert_matches!(
         request(&mut world, first, Request::Get { key: key_in(0) }, seconds(1)),
         Some(Reply::Value { .. })
-    ));
+    );
 }
 
 #[test]

@@ -16,6 +16,7 @@ use flotilla_sim::verdict;
 use flotilla_sim::world::World;
 use flotilla_storage::store::{StateStore, layout};
 use flotilla_types::{GroupId, Key, Mutation, ReplicaId, ReplicaKey};
+use std::assert_matches;
 use std::time::Duration;
 
 fn key() -> Key {
@@ -24,13 +25,13 @@ fn key() -> Key {
 
 fn put(world: &mut World, host: HostNumber) {
     let reply = request(world, host, Request::Write(Mutation::put(key(), "v")), seconds(10));
-    assert!(matches!(reply, Some(Reply::Written(_))), "{reply:?}");
+    assert_matches!(reply, Some(Reply::Written(_)));
 }
 
 #[track_caller]
 fn assert_has_value(world: &mut World, host: HostNumber) {
     let reply = request(world, host, Request::Get { key: key() }, seconds(20));
-    assert!(matches!(reply, Some(Reply::Value { .. })), "{reply:?}, {:?}", world.violation);
+    assert_matches!(reply, Some(Reply::Value { .. }), "{reply:?}, {:?}", world.violation);
 }
 
 fn operate(world: &mut World, host: HostNumber, action: AdminAction) -> AdminReply {
@@ -375,6 +376,6 @@ fn first_node_does_not_lead_alone_after_losing_the_file_with_all_joins() {
     world.cut(vec![(0, 1), (0, 2), (1, 0), (2, 0)], seconds(10));
     world.start(0);
     let reply = request(&mut world, 0, Request::Get { key: key() }, seconds(8));
-    assert!(matches!(reply, None | Some(Reply::Failed(_))), "{reply:?}");
+    assert_matches!(reply, None | Some(Reply::Failed(_)));
     assert_has_value(&mut world, 0);
 }

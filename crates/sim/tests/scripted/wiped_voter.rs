@@ -8,6 +8,7 @@ use flotilla_protocol::request::{Reply, Request};
 use flotilla_sim::machine::network::HostNumber;
 use flotilla_sim::world::SimEvent;
 use flotilla_types::{Key, Mutation, MutationResult, NodeId, PlantedFault};
+use std::assert_matches;
 use std::time::Duration;
 
 const VALUE: &[u8] = b"acknowledged";
@@ -36,8 +37,9 @@ fn run(seed: u64, rejoins_first: bool, plant: Option<PlantedFault>) -> Outcome {
     world.isolated = Some((GROUP, isolated));
     let put = Request::Write(Mutation::put(key(), VALUE));
     let reply = request(&mut world, leads, put, seconds(5));
-    assert!(
-        matches!(reply, Some(Reply::Written(MutationResult::Put { .. }))),
+    assert_matches!(
+        reply,
+        Some(Reply::Written(MutationResult::Put { .. })),
         "seed {seed}: two of three have it: {reply:?}"
     );
 

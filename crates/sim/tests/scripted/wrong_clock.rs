@@ -11,6 +11,7 @@ use flotilla_sim::trace::Lines;
 use flotilla_sim::verdict;
 use flotilla_sim::world::World;
 use flotilla_types::{Mutation, Slots, Ttl};
+use std::assert_matches;
 use std::time::Duration;
 
 const SHARDS: u32 = 6;
@@ -116,17 +117,17 @@ fn nodes_that_start_with_a_wrong_clock_refuse_ttls_until_they_know_the_time() {
         let write = |world: &mut World, put| request(world, 0, Request::Write(put), seconds(5));
         let expiring = Mutation::put_with_ttl(key.clone(), "v", Ttl::For(seconds(300)));
         let reply = write(&mut world, expiring.clone());
-        assert!(matches!(reply, Some(Reply::Failed(_))), "{hosts}, {offset_ms}: {reply:?}");
+        assert_matches!(reply, Some(Reply::Failed(_)), "{hosts}, {offset_ms}: {reply:?}");
         let reply = write(&mut world, Mutation::put(key.clone(), "v"));
-        assert!(matches!(reply, Some(Reply::Written(_))), "{reply:?}");
+        assert_matches!(reply, Some(Reply::Written(_)));
 
         world.start(majority);
         run_for(&mut world, seconds(5));
         let reply = write(&mut world, expiring);
-        assert!(matches!(reply, Some(Reply::Written(_))), "{reply:?}");
+        assert_matches!(reply, Some(Reply::Written(_)));
         run_for(&mut world, seconds(5));
         let reply = request(&mut world, 0, Request::Get { key }, seconds(5));
-        assert!(matches!(reply, Some(Reply::Value { .. })), "{reply:?}");
+        assert_matches!(reply, Some(Reply::Value { .. }));
         assert_eq!(world.time_lost, None);
     }
 }

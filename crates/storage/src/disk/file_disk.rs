@@ -296,6 +296,7 @@ pub fn sync_directory(path: &Path) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::assert_matches;
 
     #[test]
     fn lock_ends_although_its_descriptor_has_a_copy() {
@@ -303,7 +304,7 @@ mod tests {
         let disk = FileDisk::open(directory.path()).unwrap();
         let lock = disk.lock().unwrap();
         let _inherited = lock.0.try_clone().unwrap();
-        assert!(matches!(disk.lock(), Err(DiskError::Locked { .. })));
+        assert_matches!(disk.lock(), Err(DiskError::Locked { .. }));
         drop(lock);
         disk.lock().unwrap();
     }

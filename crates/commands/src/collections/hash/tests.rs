@@ -14,6 +14,7 @@ use flotilla_types::{
     Change, Edit, EventClasses, FieldTimes, Instant, Key, Lifetime, Mutation, Pages, Purpose,
     Rights, Rng, Space, Tag, Timestamp, Ttl, ValueType,
 };
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -246,7 +247,7 @@ fn deadline_is_in_the_time_of_its_own_shard() {
         assert_eq!(deadline("ahead", ttl, now), Ok(Timestamp(now.0 + 60_005)));
         assert_eq!(deadline("other", ttl, now), Ok(Timestamp(now.0 + 5)));
     }
-    assert!(matches!(deadline("other", relative, Timestamp(0)), Err(Stop::Limit(_))));
+    assert_matches!(deadline("other", relative, Timestamp(0)), Err(Stop::Limit(_)));
 }
 
 #[test]

@@ -4,6 +4,7 @@ use crate::{CallLimits, ErrorKind, MemoryStore};
 use flotilla_api::redis::Value;
 use flotilla_json::{DEPTH_MAX, VALUES_MAX};
 use flotilla_types::{Feature, VALUE_BYTES_DEFAULT_MAX};
+use std::assert_matches;
 
 fn run(store: &mut MemoryStore, line: &str) -> Value {
     store.run_words(&Vec::from_iter(line.split(' ').map(|word| word.to_owned().into())))
@@ -14,7 +15,7 @@ fn run(store: &mut MemoryStore, line: &str) -> Value {
 fn assert_refused(store: &mut MemoryStore, line: &str, limit: &str) {
     let before = store.run("JSON.GET k");
     let reply = run(store, line);
-    assert!(matches!(&reply, Value::Error(text) if text.contains(limit)), "{line:.60}: {reply:?}");
+    assert_matches!(&reply, Value::Error(text) if text.contains(limit), "{line:.60}: {reply:?}");
     assert_eq!(ErrorKind::of(&reply), Some(ErrorKind::Limit));
     assert!(store.run("JSON.GET k") == before);
 }
@@ -29,7 +30,7 @@ fn no_change_makes_a_document_too_deep_or_too_large() {
     let mut store = MemoryStore::default();
     let deepest = "[".repeat(DEPTH_MAX) + &"]".repeat(DEPTH_MAX);
     assert_eq!(run(&mut store, &format!("JSON.SET k $ {deepest}")), Value::OK);
-    assert!(matches!(store.run("JSON.RESP k"), Value::Array(_)));
+    assert_matches!(store.run("JSON.RESP k"), Value::Array(_));
     assert_refused(&mut store, &format!("JSON.SET k $ [{deepest}]"), "127 levels");
     assert_refused(&mut store, "JSON.ARRAPPEND k $..* []", "127 levels");
     assert_refused(&mut store, &format!("JSON.GET k ${}.a", "..*".repeat(9)), "5000000 steps");

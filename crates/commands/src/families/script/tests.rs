@@ -4,6 +4,7 @@ use super::*;
 use crate::golden::show;
 use crate::{CallLimits, CallReply, Caller, MemoryStore, Note};
 use flotilla_types::Rights;
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -65,12 +66,12 @@ fn users_do_not_share_states() {
     let sha = sha1(b"return 1");
     let by_name = vec![MemoryStore::words(&format!("EVALSHA {} 0", crate::sha1_hex(&sha)))];
     store.with(|cx| check(cx, &"return 1".into())).unwrap();
-    assert!(matches!(store.call(&store.request(by_name.clone())), CallReply::Done(_)));
+    assert_matches!(store.call(&store.request(by_name.clone())), CallReply::Done(_));
     store.caller = app();
     let mut request = store.request(by_name);
     assert_eq!(store.call(&request), CallReply::NeedsScript(sha));
     request.scripts.push((sha, "return 1".into()));
-    assert!(matches!(store.call(&request), CallReply::Done(_)));
+    assert_matches!(store.call(&request), CallReply::Done(_));
 }
 
 #[test]

@@ -3,6 +3,7 @@ use crate::transfer::StreamCursor;
 use crate::{CallLimits, MemoryStore};
 use flotilla_api::redis::Protocol;
 use flotilla_types::Rng;
+use std::assert_matches;
 use std::time::Duration;
 
 const DESCRIBE: &str = "XINFO STREAM s FULL COUNT 0";
@@ -83,7 +84,7 @@ fn export_and_restore_keep_everything() {
                 pending +=
                     items.iter().filter(|item| matches!(item, StreamItem::Pending { .. })).count();
                 let restored = target.run_words(&restore_command(&key, &items));
-                assert!(matches!(restored, Value::Integer(_)), "{restored:?}");
+                assert_matches!(restored, Value::Integer(_));
             }
             assert!(pending > 15, "{pending}");
             assert_eq!(target.run(DESCRIBE), source.run(DESCRIBE));
@@ -134,7 +135,7 @@ fn command_beyond_a_limit_changes_nothing() {
         format!("XREAD STREAMS {}{}", "s ".repeat(20), "0 ".repeat(20)),
     ] {
         let reply = store.run(&command);
-        assert!(matches!(&reply, Value::Error(text) if text.contains("limit")), "{reply:?}");
+        assert_matches!(&reply, Value::Error(text) if text.contains("limit"));
         assert_eq!(*store.rows(), before);
     }
 }
@@ -201,7 +202,7 @@ fn policies_work_with_more_groups_than_fit_into_memory() {
     store.run(&format!("XCLAIM s {} c 0 1 2 FORCE", name(999)));
     store.run(&format!("XGROUP SETID s {} 4", name(500)));
     store.limits.memory_bytes_max = 512 << 10;
-    assert!(matches!(store.run("XINFO GROUPS s"), Value::Error(_)));
+    assert_matches!(store.run("XINFO GROUPS s"), Value::Error(_));
     let replies = |numbers: &[u64]| Value::Array(numbers.iter().copied().map(number).collect());
     assert_eq!(store.run("XDELEX s ACKED IDS 3 1 3 5"), replies(&[2, 1, 2]));
     assert_eq!(store.run("XTRIM s MAXLEN 0 ACKED"), number(1));
@@ -223,6 +224,6 @@ fn approximate_trim_ends_after_many_pending_entries() {
     assert_eq!(store.run("XTRIM s MAXLEN ~ 0 ACKED"), number(1));
     assert_eq!(store.run("XTRIM s MAXLEN 0 ACKED"), number(100));
     let refusal = store.run("XTRIM s MAXLEN 0 DELREF");
-    assert!(matches!(&refusal, Value::Error(text) if text.contains("limit")), "{refusal:?}");
+    assert_matches!(&refusal, Value::Error(text) if text.contains("limit"));
     assert_eq!(store.run("XTRIM s MAXLEN ~ 0 LIMIT 100 DELREF"), number(100));
 }

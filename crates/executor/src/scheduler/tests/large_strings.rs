@@ -4,6 +4,7 @@ use super::count;
 use super::node::{Rig, last_value, request};
 use crate::{Host, read};
 use flotilla_api::redis::Value;
+use std::assert_matches;
 
 /// The bit, the calls that the read has needed, and the rows that it has fetched.
 fn get_bit(rig: &mut Rig) -> (Value, u64, usize) {
@@ -21,7 +22,7 @@ fn follower_uses_its_copy_of_a_large_string_only_while_that_is_current() {
     rig.freeze_replica();
     assert_eq!(get_bit(&mut rig), (Value::Integer(1), 0, 0));
     rig.run("SETBIT a 800000 0");
-    assert!(matches!(get_bit(&mut rig), (Value::Integer(0), 1, _)));
+    assert_matches!(get_bit(&mut rig), (Value::Integer(0), 1, _));
     rig.run("DEL a");
     assert_eq!(get_bit(&mut rig), (Value::Integer(0), 0, 0));
 }

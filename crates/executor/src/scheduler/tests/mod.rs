@@ -16,6 +16,7 @@ use flotilla_commands::{CallReply, CallRequest};
 use flotilla_protocol::request::{Failure, FailureReason, Request};
 use flotilla_types::{Outcome, Space};
 use node::{Replica, Rig, key, request};
+use std::assert_matches;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
@@ -277,7 +278,7 @@ fn waiting_commits_of_a_cache_stop_no_other_database() {
         let other = CallRequest { space: Space::database(1).unwrap(), ..request("INCR job") };
         assert_eq!(rig.value(rig.submit_body(other.encode())), Integer(1), "{command}");
         rig.state().requests = waiting;
-        assert!(matches!(rig.value(first), Integer(_)));
+        assert_matches!(rig.value(first), Integer(_));
     }
 }
 
@@ -295,7 +296,7 @@ fn slow_call_delays_only_its_keys_and_ends_at_its_limit() {
     assert!(rig.reply(quick).is_some() && rig.reply(slow).is_none());
     assert_eq!(rig.value(behind), Integer(2));
     assert_eq!(count(&rig.stats.slow_runs), 1);
-    assert!(matches!(rig.run(&slow_call(200)), Value::Error(text) if text.contains("20ms")));
+    assert_matches!(rig.run(&slow_call(200)), Value::Error(text) if text.contains("20ms"));
     assert_eq!(rig.run("GET n"), Value::bulk(2));
 }
 

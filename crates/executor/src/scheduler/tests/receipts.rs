@@ -6,6 +6,7 @@ use flotilla_api::redis::Value;
 use flotilla_commands::{CallReply, CallRequest, Receipt, ReceiptId};
 use flotilla_gateway::Gateway;
 use flotilla_types::{Mutation, Slot, Stored, Timestamp};
+use std::assert_matches;
 
 fn id(random: u128) -> ReceiptId {
     ReceiptId { random, sent_at: Timestamp(0) }
@@ -29,7 +30,7 @@ fn receipt_has_the_reply_or_prevents_the_pop() {
     let abandoned = rig.submit_body(with_receipt("LPOP a", id(2)));
     rig.poll();
     rig.state().write(&Mutation::put(id(2).key(Slot(0)), ""));
-    assert!(matches!(rig.value(abandoned), Value::Error(_)));
+    assert_matches!(rig.value(abandoned), Value::Error(_));
     assert_eq!(rig.run("LLEN a"), Value::Integer(1));
 }
 

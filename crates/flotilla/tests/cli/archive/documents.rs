@@ -2,6 +2,7 @@
 
 use super::site::{Site, catch_up, wait_for_events};
 use flotilla_api::redis::Value;
+use std::assert_matches;
 
 #[test]
 fn watch_and_standby_follow_the_changes_of_a_document() {
@@ -30,7 +31,7 @@ fn watch_and_standby_follow_the_changes_of_a_document() {
     catch_up(&mut backup);
     wait_for_events(&mut standby, "point", 1);
     let refusal = site.redis().try_run("FT.SEARCH docs *");
-    assert!(matches!(&refusal, Value::Error(text) if text.contains("standby")), "{refusal:?}");
+    assert_matches!(&refusal, Value::Error(text) if text.contains("standby"));
 
     site.succeed(&format!("restore --promote {target}"));
     let mut promoted = site.redis();

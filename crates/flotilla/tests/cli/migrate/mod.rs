@@ -19,6 +19,7 @@ use crate::redis::Redis;
 use flotilla_api::redis::Value;
 use flotilla_local_cluster::{free_addresses, spawn_bound};
 use source::Source;
+use std::assert_matches;
 use std::process::{Child, Command, Stdio};
 
 /// The exit code, standard output and standard error.
@@ -185,5 +186,5 @@ fn copy_over_tls_lists_keys_that_it_leaves_out() {
     cluster.succeed(&["import", "--from", &format!("{url}/17"), "--from-ca", "cert", "--db", "0"]);
     assert_eq!(cluster.succeed(&["scan"]), "a\t1\nb\t2\nlist\t(list, length 300)\n");
     let ttl = Redis::at(cluster.redis_address()).run("TTL a");
-    assert!(matches!(ttl, Value::Integer(800..=1000)), "{ttl:?}");
+    assert_matches!(ttl, Value::Integer(800..=1000));
 }

@@ -1,6 +1,7 @@
 //! Finding the right process of a peer.
 
 use super::*;
+use std::assert_matches;
 
 #[test]
 fn address_in_a_hello_before_the_first_turn_is_used() {
@@ -43,7 +44,7 @@ fn silent_process_is_replaced_but_one_that_sends_is_not() {
             () = refusals => {}
         }
         assert_eq!(counted(&a).connects, 1, "its link was not interrupted");
-        assert!(matches!(dial(&b, &hello(&b, 2)).await.1, Answer::Accepted { .. }));
+        assert_matches!(dial(&b, &hello(&b, 2)).await.1, Answer::Accepted { .. });
     });
 }
 

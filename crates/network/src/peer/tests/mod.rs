@@ -17,6 +17,7 @@ use flotilla_types::{
     ByteSize, ClusterId, EntryKind, GroupId, Key, OperationResult, Outcome, ReplicaId, Tag,
     TransactionResult, Version,
 };
+use std::assert_matches;
 use std::future::Future;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -470,7 +471,7 @@ fn handshake_checks_cluster_formats_and_node() {
             dial(&end, &Hello { node: end.node, ..usual.clone() }).await.1,
             Answer::Yourself
         );
-        assert!(matches!(dial(&end, &usual).await.1, Answer::Accepted { format: 5 }));
+        assert_matches!(dial(&end, &usual).await.1, Answer::Accepted { format: 5 });
         assert_eq!(end.links.refused(), 4);
     });
 }
@@ -513,8 +514,9 @@ fn silent_connections_are_limited_and_closed() {
             TcpStream::connect(&end.address.address).await.expect("the kernel accepts");
         assert_eq!(one_too_many.read(&mut [0; 1]).await.unwrap_or(0), 0);
         assert_eq!(silent.read(&mut [0; 1]).await.unwrap_or(0), 0);
-        assert!(
-            matches!(dial(&end, &hello(&end, 1)).await.1, Answer::Accepted { .. }),
+        assert_matches!(
+            dial(&end, &hello(&end, 1)).await.1,
+            Answer::Accepted { .. },
             "the limit is free again"
         );
     });
@@ -525,7 +527,7 @@ fn silent_connections_do_not_lock_members_out() {
     run(|| async {
         let end = End::with(2, |options| options.connections_max = 1);
         let _silent = TcpStream::connect(&end.address.address).await.expect("it listens");
-        assert!(matches!(dial(&end, &hello(&end, 1)).await.1, Answer::Accepted { .. }));
+        assert_matches!(dial(&end, &hello(&end, 1)).await.1, Answer::Accepted { .. });
     });
 }
 
@@ -558,14 +560,11 @@ fn results_without_space_do_not_deny_that_the_transaction_ran() {
         results: vec![OperationResult::Absent; 100],
     });
     let short = unsent::without_data(&PeerMessage::Reply { id: 1, reply, leader: None });
-    assert!(
-        matches!(
-            short,
-            Some(PeerMessage::Reply {
-                reply: Reply::Failed(Failure { outcome: Outcome::Unknown, .. }),
-                ..
-            })
-        ),
-        "{short:?}"
+    assert_matches!(
+        short,
+        Some(PeerMessage::Reply {
+            reply: Reply::Failed(Failure { outcome: Outcome::Unknown, .. }),
+            ..
+        })
     );
 }

@@ -2,6 +2,7 @@
 
 use super::*;
 use flotilla_host::async_thread::AsyncThread;
+use std::assert_matches;
 
 fn start_thread() -> AsyncThread {
     AsyncThread::start("links").expect("a thread")
@@ -64,7 +65,7 @@ fn request_for_a_stalled_thread_is_either_refused_or_sent_in_order() {
         while next_id < accepted {
             let Event::Messages { messages, .. } = b.event().await else { panic!("no messages") };
             for message in messages {
-                assert!(matches!(message, PeerMessage::Forward(forward) if forward.id == next_id));
+                assert_matches!(message, PeerMessage::Forward(forward) if forward.id == next_id);
                 next_id += 1;
             }
         }

@@ -9,6 +9,7 @@ use flotilla_protocol::session::SessionStep;
 use flotilla_protocol::terms::Terms;
 use flotilla_protocol::transaction::{Part, Prepare, TransactionId};
 use flotilla_types::{Key, Mutation, NodeId, Operation, Transaction};
+use std::assert_matches;
 
 struct TestSessions {
     sessions: Sessions,
@@ -80,7 +81,7 @@ fn write_is_sent_again_only_if_it_cannot_have_taken_effect() {
         (0, Settlement::Cancelled, None),
     ] {
         let (mut test, number) = TestSessions::in_doubt(false);
-        assert!(matches!(test.tick(1), Some(SessionStep::Settle { .. })));
+        assert_matches!(test.tick(1), Some(SessionStep::Settle { .. }));
         test.answer_step(recoveries, vec![(number, settlement)]);
         assert_eq!(test.reply(), expected);
         assert_eq!(test.turn.stats.writes_resent, u64::from(expected.is_none()));

@@ -331,6 +331,7 @@ pub(crate) fn handle_switched(
 mod tests {
     use super::*;
     use crate::fixtures::SHARD;
+    use std::assert_matches;
 
     fn chunk(transfer: u64, number: u32) -> Chunk {
         Chunk { from: NodeId(2), transfer, number, bytes: Bytes::new(), finish: None }
@@ -350,13 +351,13 @@ mod tests {
         let mut turn = Turn::default();
         receiver.accept(chunk(7, 0), Instant::ZERO, &mut turn);
         receiver.accept(chunk(8, 0), Instant::ZERO, &mut turn);
-        assert!(matches!(
+        assert_matches!(
             turn.effects.store[..],
             [
                 StoreJob::InstallRows { generation: 5, .. },
                 StoreJob::AbortInstall { generation: 5, .. },
                 StoreJob::InstallRows { generation: 6, .. }
             ]
-        ));
+        );
     }
 }

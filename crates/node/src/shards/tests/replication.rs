@@ -6,6 +6,7 @@ use crate::turn::effect::StoreJob;
 use flotilla_consensus::ENTRY_OVERHEAD;
 use flotilla_protocol::message::{LeaderCommit, LeaderCommits};
 use flotilla_types::{Mutation, Timestamp};
+use std::assert_matches;
 
 #[test]
 fn unsent_append_is_sent_again() {
@@ -138,7 +139,7 @@ fn follower_with_slow_disk_drops_appends_and_answers_heartbeats() {
     assert_eq!(test.shards.log.unsynced_bytes(), 3 * (4_000 + ENTRY_OVERHEAD));
     test.handle_raft(SHARD.group, heartbeat(2));
     let answers = test.flush().messages;
-    assert!(matches!(answers.as_slice(), [(NodeId(2), PeerMessage::Raft { .. })]), "{answers:?}");
+    assert_matches!(answers.as_slice(), [(NodeId(2), PeerMessage::Raft { .. })]);
 
     test.sync_log(jobs.last().expect("entries were written").number);
     let asks_again = test.flush().messages.len() > jobs.len();

@@ -107,13 +107,14 @@ fn read_reason(address: &str, reason: &str) -> Answer {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::assert_matches;
 
     #[test]
     fn only_the_node_that_was_asked_can_report_that_it_has_no_cluster() {
         let read = |step| read_reason("n2:7070", &format!("the node is starting: {step}"));
         assert_eq!(read("n2:7070 has no cluster yet: waiting"), Answer::NoCluster);
         for step in ["n3:7070 has no cluster yet: waiting", "reading the Raft log", ""] {
-            assert!(matches!(read(step), Answer::Unknown(_)), "{step}");
+            assert_matches!(read(step), Answer::Unknown(_), "{step}");
         }
         assert_eq!(read_reason("n2:7070", "this node is cut off"), Answer::Member);
     }

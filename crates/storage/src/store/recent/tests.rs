@@ -5,6 +5,7 @@ use crate::store::SimulatedStore;
 use crate::store::StoreView;
 use crate::store::simulated::InjectedFault;
 use flotilla_types::Rng;
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
@@ -64,7 +65,7 @@ fn store_equals_a_map() {
                 }
                 2 if rng.chance(1, 10) && writing.is_none() => {
                     store.engine.fail_writes(Some(InjectedFault::DiskFull));
-                    assert!(matches!(store.persist(), Err(StoreError::DiskFull(_))));
+                    assert_matches!(store.persist(), Err(StoreError::DiskFull(_)));
                     store.engine.fail_writes(None);
                 }
                 2 if rng.chance(1, 20) => {
@@ -185,7 +186,7 @@ fn view_after_failed_checkpoint_has_all_rows() {
     store.persist().expect("no fault");
     write("new");
     store.engine().fail_writes(Some(InjectedFault::Device));
-    assert!(matches!(store.persist(), Err(StoreError::Io { .. })));
+    assert_matches!(store.persist(), Err(StoreError::Io { .. }));
     // The process ends only later.
     assert_eq!(
         store.view().and_then(|view| view.get(b"key")).expect("a row").as_deref(),

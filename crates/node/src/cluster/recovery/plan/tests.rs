@@ -2,6 +2,7 @@ use super::*;
 use flotilla_control::{ControlCommand, NodeState, PlacementStatus};
 use flotilla_protocol::request::NodeProfile;
 use flotilla_types::{ClusterId, IdMap, IdSet, Membership, ReplicaKey};
+use std::assert_matches;
 
 fn profile(name: &str) -> NodeProfile {
     NodeProfile::new(name, "", &format!("{name}:1"))
@@ -198,7 +199,7 @@ fn recovered_control_state_has_all_remaining_replicas() {
     let encoded = ControlCommand::Recover(recovery).encode();
     let command = ControlCommand::decode(encoded).unwrap();
     let applied = after.apply(&command);
-    assert!(matches!(applied.answer, flotilla_control::ControlAnswer::Accepted), "{applied:?}");
+    assert_matches!(applied.answer, flotilla_control::ControlAnswer::Accepted, "{applied:?}");
     assert_eq!(after, ControlState::decode(after.encode()).unwrap(), "its rows are read back");
     assert!(after.epoch > epoch + EPOCH_MARGIN && after.next_replica > 1 << REPLICA_MARGIN_BITS);
     let placement_status = |group, replica| {
@@ -225,7 +226,7 @@ fn recovered_control_state_has_all_remaining_replicas() {
 
     // The same again is refused, and changes nothing: its ids are given.
     let before = after.clone();
-    assert!(matches!(after.apply(&command).answer, flotilla_control::ControlAnswer::Refused(_)));
+    assert_matches!(after.apply(&command).answer, flotilla_control::ControlAnswer::Refused(_));
     assert_eq!(after, before);
     // While it is under way nothing more is to be done about these groups.
     for inventory in survey.values_mut() {

@@ -1,6 +1,7 @@
 //! Whole filters: when tables have them, and what happens if they cannot be used.
 
 use super::*;
+use std::assert_matches;
 
 const LARGE: EngineOptions =
     EngineOptions { cache_bytes: ByteSize(64 << 20), ..with_tables(8 << 20) };
@@ -73,5 +74,5 @@ fn damaged_whole_filter_hides_no_row() {
     std::fs::write(&path, bytes).expect("a writable file");
     let store = EngineStore::open(directory.path(), LARGE).expect("the rows are intact");
     check_gets(&store, 0);
-    assert!(matches!(store.verify(&mut crate::verify::Silent), Err(StoreError::Damaged(_))));
+    assert_matches!(store.verify(&mut crate::verify::Silent), Err(StoreError::Damaged(_)));
 }

@@ -16,6 +16,7 @@ use super::*;
 use crate::store::StoreView;
 use crate::store::layout::{GENERATION_PREFIX_BYTES, RowKind, TABLE_DATA};
 use flotilla_types::{ByteSize, Rng};
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::sync::atomic::Ordering::Relaxed;
@@ -311,7 +312,7 @@ fn tables_of_very_compressible_rows_do_not_grow_with_the_compression() {
     }
     compact_all(&store);
     let rows = store.0.tables().iter().map(|table| table.metadata.item_count).max();
-    assert!(matches!(rows, Some(64..256)), "{rows:?}");
+    assert_matches!(rows, Some(64..256));
 }
 
 /// Pauses until the test no longer receives. Each pause ends when the test drops the sender.
@@ -372,7 +373,7 @@ fn checkpoints_end_only_if_they_cannot_even_merge_each_other() {
     (1..=RUNS_END).for_each(|count| write(&store, [1], Some(&[count as u8])));
     let refused =
         store.write_sorted(&mut [RowWrite { key: "000001".into(), value: None }].into_iter());
-    assert!(matches!(refused, Err(StoreError::DiskFull(_))));
+    assert_matches!(refused, Err(StoreError::DiskFull(_)));
     drop(store);
     let store =
         EngineStore::open(directory.path(), EngineOptions::default()).expect("a valid list");
@@ -389,7 +390,7 @@ fn merge_that_lacked_space_is_repeated_with_more_space_or_other_tables() {
         (0..4).for_each(|_| write(&store, [1], Some(b"v")));
         *lock(&store.0.faults.hook) = Some(Box::new(|| Err(disk_full())));
         for _ in 0..2 {
-            assert!(matches!(store.compact(), Err(StoreError::DiskFull(_))));
+            assert_matches!(store.compact(), Err(StoreError::DiskFull(_)));
             *lock(&store.0.faults.hook) = None;
         }
         remedy();

@@ -3,6 +3,7 @@
 use super::*;
 use crate::store::RecentStore;
 use crate::store::layout::RowKind;
+use std::assert_matches;
 
 const MIB: u64 = 1 << 20;
 const ROWS: u64 = 4_000;
@@ -41,7 +42,7 @@ fn has_reserve(store: &Store) -> bool {
 fn run_merges(store: &Store) -> u64 {
     let before = store.disk_bytes();
     for _ in 0..30 {
-        assert!(matches!(store.compact(), Ok(_) | Err(StoreError::DiskFull(_))));
+        assert_matches!(store.compact(), Ok(_) | Err(StoreError::DiskFull(_)));
     }
     before.saturating_sub(store.disk_bytes())
 }
@@ -52,7 +53,7 @@ fn reserve_waits_for_deletes_of_keys() {
     // A new deadline deletes a row of the index.
     for batch in [deletes(RowKind::Key, 2_000..2_001), deletes(RowKind::Expiry, 0..1_000)] {
         store.write(batch).expect("there is memory");
-        assert!(matches!(store.persist(), Err(StoreError::DiskFull(_))));
+        assert_matches!(store.persist(), Err(StoreError::DiskFull(_)));
         assert_eq!(run_merges(&store), 0);
         assert!(has_reserve(&store));
     }
@@ -119,7 +120,7 @@ fn failed_merge_does_not_get_the_reserve_without_garbage() {
         engine.write([put].into_iter().collect()).expect("there is space");
     }
     *lock(&engine.0.faults.hook) = Some(Box::new(|| Err(disk_full())));
-    assert!(matches!(store.compact(), Err(StoreError::DiskFull(_))));
+    assert_matches!(store.compact(), Err(StoreError::DiskFull(_)));
     assert!(run_merges(&store) == 0 && has_reserve(&store));
 }
 
@@ -132,7 +133,7 @@ fn garbage_is_freed_after_a_merge_has_run_out_of_space() {
         engine.write(deletes(RowKind::Key, part * 400..part * 400 + 400)).expect("there is space");
     }
     *lock(&engine.0.faults.hook) = Some(Box::new(|| Err(disk_full())));
-    assert!(matches!(store.compact(), Err(StoreError::DiskFull(_))));
+    assert_matches!(store.compact(), Err(StoreError::DiskFull(_)));
     *lock(&engine.0.faults.hook) = None;
     // Neither a checkpoint nor more space follows.
     assert!(run_merges(&store) > 10 * MIB);
