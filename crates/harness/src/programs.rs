@@ -10,12 +10,7 @@ pub fn flotilla_binary() -> anyhow::Result<PathBuf> {
         return Ok(path.into());
     }
     let this = std::env::current_exe().context("finding this program")?;
-    // target/PROFILE/flotilla-harness, or target/PROFILE/deps/TEST-HASH.
-    let directory = this
-        .ancestors()
-        .skip(1)
-        .find(|path| !path.ends_with("deps"))
-        .context("the program has no directory")?;
+    let directory = profile_directory(&this).context("the program has no directory")?;
     // There, `cargo test --workspace` has just built it. Cargo would build it again with other
     // features.
     if std::env::var_os("CI").is_none() {
@@ -24,6 +19,15 @@ pub fn flotilla_binary() -> anyhow::Result<PathBuf> {
     let binary = directory.join("flotilla");
     ensure!(binary.is_file(), "{} does not exist: run cargo build -p flotilla", binary.display());
     Ok(binary)
+}
+
+/// A test is in `PROFILE/build/PACKAGE/HASH/out`, and the harness itself in `PROFILE`.
+fn profile_directory(program: &Path) -> Option<&Path> {
+    let directory = program.parent()?;
+    match directory.ancestors().nth(3) {
+        Some(build) if directory.ends_with("out") && build.ends_with("build") => build.parent(),
+        _ => Some(directory),
+    }
 }
 
 /// Cargo knows whether the binary is current. On a machine without Cargo, the existing binary is
