@@ -52,14 +52,14 @@ pub(super) fn fill_index(cluster: &mut TestCluster) {
         redis.run(&format!(r#"JSON.SET d{n} $ {{"t":"t{n}","n":{n},"w":"w{n}","v":[{n},0]}}"#));
     }
     redis.run(r#"JSON.SET d-rejected $ {"n":"text"}"#);
-    await_rows(cluster);
+    await_rows(cluster, 200);
 }
 
-fn await_rows(cluster: &TestCluster) {
+fn await_rows(cluster: &TestCluster, documents: u64) {
     cluster.wait_for("the rows of the index", || {
         let index = &cluster.json("/v1/cluster")["indexes"][0];
         let is_built = index["backfill_percent"] == 100 && index["lag"] == 0;
-        (is_built && index["documents"] == 200 && index["rejected"] == 1).then_some(())
+        (is_built && index["documents"] == documents && index["rejected"] == 1).then_some(())
     });
 }
 
@@ -67,6 +67,24 @@ fn await_rows(cluster: &TestCluster) {
 fn recorded_index_rows_serve_searches() {
     let mut cluster = TestCluster::unpack("level-6", "one-index-rows");
     let mut redis = start_with(&mut cluster, current_binary());
+    assert_rows_serve(&cluster, &mut redis);
+    await_rows(&cluster, 200);
+}
+
+/// Rust 1.95 built the recorded node. Its Unicode has no lower case for U+A7DD.
+#[test]
+fn index_rows_of_another_unicode_version_are_built_again() {
+    let mut cluster = TestCluster::unpack("level-6", "one-index-rows-unicode-17");
+    let mut redis = start_with(&mut cluster, current_binary());
+    // Only new rows can count it. No search has asked for them.
+    redis.run(r#"JSON.SET d-new $ {"t":"\ua7dd"}"#);
+    await_rows(&cluster, 201);
+    let lower = cluster.request("POST /v1/indexes/all/search", "", br#"{"q":"@t:{\u0277}"}"#);
+    assert!(String::from_utf8_lossy(&lower.body).contains(r#""d-new""#));
+    assert_rows_serve(&cluster, &mut redis);
+}
+
+fn assert_rows_serve(cluster: &TestCluster, redis: &mut Redis) {
     let found = Value::Array(vec![Value::Integer(1), Value::bulk("d7")]);
     for query in ["@t:{t7}", "@n==7", "w7"] {
         assert_eq!(redis.run(&format!("FT.SEARCH all {query} NOCONTENT")), found, "{query}");
@@ -79,7 +97,6 @@ fn recorded_index_rows_serve_searches() {
     let nearest =
         cluster.request("POST /v1/indexes/all/search", "", br#"{"vector":[7,1],"limit":1}"#);
     assert!(String::from_utf8_lossy(&nearest.body).contains(r#""d7""#));
-    await_rows(&cluster);
 }
 
 /// The node, and the commands that copy its keys.

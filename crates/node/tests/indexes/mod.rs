@@ -277,7 +277,7 @@ fn check_finds_each_lost_row_of_an_index() {
 /// Stores of format level 6 contain such rows. Other terms need a new `TERM_RULES`.
 #[test]
 fn rows_keep_their_format() {
-    assert_eq!(char::UNICODE_VERSION, (17, 0, 0), "lower case depends on it");
+    assert_eq!(char::UNICODE_VERSION, (18, 0, 0), "the rows contain `TERM_RULES`");
     let mut shard = indexed([store("d", r#"{"t":"É\u0000","n":-2,"w":"Runs","v":[1,0]}"#)]);
     shard.write([delete("d")]);
     let shown = |(key, value): &shard::Row| {

@@ -11,9 +11,16 @@ use flotilla_types::index::{IndexCounts, IndexPart};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-/// Raise it if a value gets other terms, as with another stemmer or Unicode version. Shards then
-/// build their rows again. It may change only with a format level.
-pub const TERM_RULES: u8 = 1;
+/// Differs whenever a value can get other terms. A leader ignores the rows of other rules, and
+/// builds them again.
+///
+/// Letters and their lower case come from the compiler, so two builds of one release can differ.
+/// A change of our own, such as another stemmer, must add an offset above all earlier values.
+pub const TERM_RULES: u8 = {
+    let (major, minor, _) = char::UNICODE_VERSION;
+    assert!(minor < 4);
+    1 + 4 * (major - 17) + minor
+};
 
 /// The part and the field.
 const HEAD_BYTES: usize = 3;

@@ -173,11 +173,15 @@ impl Shards {
     }
 
     fn end_review(&mut self, pass: &Pass, now: Instant, turn: &mut Turn) {
+        let has_other_rules = |index: &ShardIndex| index.scope.term_rules != TERM_RULES;
         let is_obsolete = |(_, index): &(u32, &ShardIndex)| {
-            !pass.defined.contains(&index.scope.id) || index.scope.term_rules != TERM_RULES
+            !pass.defined.contains(&index.scope.id) || has_other_rules(index)
         };
+        // An index with other rules is dropped now, and the next review adds it again.
+        let mut must_repeat = pass.has_failed;
         for group in &pass.groups {
             let Some(replica) = self.replicas.get_mut(group) else { continue };
+            must_repeat |= replica.indexes().live().any(|(_, index)| has_other_rules(index));
             let obsolete = replica.indexes().live().filter(is_obsolete);
             let numbers: Vec<u32> = obsolete.map(|(number, _)| number).collect();
             if !numbers.is_empty() {
@@ -190,7 +194,7 @@ impl Shards {
         let reviews = &mut self.indexing.reviews;
         reviews.due_at = now + INTERVAL;
         reviews.not_before = now + PAUSE;
-        if pass.has_failed {
+        if must_repeat {
             reviews.fail(now);
         }
     }
