@@ -19,7 +19,6 @@ use flotilla_sim::verdict::views;
 use flotilla_sim::world::{Load, SimEvent, World};
 use flotilla_state_machine::read::key;
 use flotilla_types::{GroupId, Key, Mutation, ReplicaKey, Rng, VERSION_MARGIN, Version};
-use std::assert_matches;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -343,10 +342,10 @@ fn recovered_source_serves_the_keys_that_it_cannot_hand_over() {
     );
     let ask = |test: &mut Test, what| request(&mut test.world, 0, what, seconds(2));
     for key in &keys {
-        assert_matches!(
+        assert!(matches!(
             ask(&mut test, Request::Write(Mutation::put(key.clone(), "v"))),
             Some(Reply::Written(_))
-        );
+        ));
     }
     let action = AdminAction::Split { shard: 0, slot: Some(keys[0].slot().0) };
     test.world.send_operator_request(0, AdminRequest { action, dry_run: false, token: None });
@@ -394,19 +393,19 @@ fn damaged_target_lets_a_recovered_source_take_its_slots_back() {
         )
     });
     for key in moving.iter().chain(&staying) {
-        assert_matches!(
+        assert!(matches!(
             ask(&mut test, Request::Write(Mutation::put(key.clone(), "v"))),
             Some(Reply::Written(_))
-        );
+        ));
     }
     test.damage(0, &staying[0]);
     test.world.kill(0, false);
     test.world.schedule(Duration::ZERO, SimEvent::Start(0, test.world.hosts[0].incarnation));
     test.run(seconds(5));
-    assert_matches!(
+    assert!(matches!(
         ask(&mut test, Request::Get { key: staying[0].clone() }),
         Some(Reply::Failed(_))
-    );
+    ));
     operate(&mut test, AdminAction::Merge { shards: [0, 1] });
     assert!(
         views(&test.world).iter().any(|(_, view)| view.ownership.pending().is_some()),
@@ -417,23 +416,23 @@ fn damaged_target_lets_a_recovered_source_take_its_slots_back() {
     let write = Request::Write(Mutation::put(moving[0].clone(), "w"));
     let reply = super::driver::send(&mut test.world, 0, write, seconds(2));
     test.run(seconds(10));
-    assert_matches!(reply.take(), Some(Reply::Failed(_)));
+    assert!(matches!(reply.take(), Some(Reply::Failed(_))));
     let (_, plan) = test.recover(0, None).expect("a plan");
     test.world.hashes = Default::default();
     test.recover(0, plan["plan"].as_str());
     test.run(seconds(10));
     let reply = ask(&mut test, Request::Get { key: moving[1].clone() });
-    assert_matches!(reply, Some(Reply::Value { .. }));
+    assert!(matches!(reply, Some(Reply::Value { .. })), "{reply:?}");
 }
 
 #[test]
 fn scan_skips_no_keys_that_other_voters_have() {
     let mut test = Test { world: three_voters(1, None), rng: Rng::new(1), survivors: vec![0, 0] };
     let key = Key::new("damaged").expect("a short key");
-    assert_matches!(
+    assert!(matches!(
         request(&mut test.world, 0, Request::Write(Mutation::put(key.clone(), "v")), seconds(2)),
         Some(Reply::Written(_))
-    );
+    ));
     test.run(seconds(1));
     test.damage(super::leader(&test.world, super::GROUP).expect("it has one"), &key);
     let scan = ScanRequest {
@@ -445,7 +444,10 @@ fn scan_skips_no_keys_that_other_voters_have() {
         fill: PageFill::Readable,
     };
     let reply = request(&mut test.world, 0, Request::Scan(scan), seconds(2));
-    assert_matches!(&reply, Some(Reply::Failed(failure)) if failure.reason == FailureReason::Damaged);
+    assert!(
+        matches!(&reply, Some(Reply::Failed(failure)) if failure.reason == FailureReason::Damaged),
+        "{reply:?}"
+    );
 }
 
 #[test]
@@ -457,14 +459,17 @@ fn keys_expire_in_a_shard_that_refuses_writes() {
         Mutation::put(damaged.clone(), "v"),
         Mutation::put_with_ttl(lease.clone(), "v", flotilla_types::Ttl::For(seconds(20))),
     ] {
-        assert_matches!(ask(&mut test, Request::Write(put)), Some(Reply::Written(_)));
+        assert!(matches!(ask(&mut test, Request::Write(put)), Some(Reply::Written(_))));
     }
     test.damage(0, &damaged);
     test.world.kill(0, false);
     test.world.schedule(Duration::ZERO, SimEvent::Start(0, test.world.hosts[0].incarnation));
     test.run(seconds(5));
-    assert_matches!(ask(&mut test, Request::Get { key: damaged }), Some(Reply::Failed(_)));
-    assert_matches!(ask(&mut test, Request::Get { key: lease.clone() }), Some(Reply::Value { .. }));
+    assert!(matches!(ask(&mut test, Request::Get { key: damaged }), Some(Reply::Failed(_))));
+    assert!(matches!(
+        ask(&mut test, Request::Get { key: lease.clone() }),
+        Some(Reply::Value { .. })
+    ));
     test.run(seconds(17));
     assert_eq!(ask(&mut test, Request::Get { key: lease }), Some(Reply::Absent));
 }

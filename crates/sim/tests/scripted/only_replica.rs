@@ -9,7 +9,6 @@ use flotilla_sim::trace::Lines;
 use flotilla_sim::world::World;
 use flotilla_storage::store::layout::{self, RowKind};
 use flotilla_types::{Key, Mutation, PlantedFault};
-use std::assert_matches;
 use std::time::Duration;
 
 #[test]
@@ -26,7 +25,7 @@ fn damaged_only_replica_refuses_writes() {
     let put = |world: &mut World| {
         request(world, 0, Request::Write(Mutation::put(key.clone(), "x")), Duration::from_secs(5))
     };
-    assert_matches!(put(&mut world), Some(Reply::Written(_)));
+    assert!(matches!(put(&mut world), Some(Reply::Written(_))));
     world.persist_store(0);
     let store = world.hosts[0].store.clone();
     let rows = store.engine().rows();
@@ -38,5 +37,8 @@ fn damaged_only_replica_refuses_writes() {
     world.run_until(world.now + Duration::from_secs(12));
     assert_eq!(world.violation.as_ref().map(ToString::to_string), None, "the node continues");
     let reply = put(&mut world);
-    assert_matches!(&reply, Some(Reply::Failed(failure)) if failure.reason == FailureReason::Damaged);
+    assert!(
+        matches!(&reply, Some(Reply::Failed(failure)) if failure.reason == FailureReason::Damaged),
+        "{reply:?}"
+    );
 }
