@@ -195,6 +195,9 @@ pub struct Options {
     /// Run only these libraries, loads or cases. For `large-commands`: sections or commands.
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     pub only: Vec<String>,
+    /// Only these faults, in turn, such as kill,packet-loss (`soak`).
+    #[arg(long, value_name = "NAMES", value_delimiter = ',')]
+    pub faults: Vec<String>,
     /// Run on Valkey instead of Flotilla (`apps`).
     #[arg(long)]
     pub valkey: bool,

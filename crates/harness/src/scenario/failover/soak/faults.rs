@@ -1,12 +1,14 @@
 //! The faults of the long run. Each concerns one node, or one link.
 
 use Fault::*;
+use anyhow::Context;
+use clap::ValueEnum;
 use std::time::Duration;
 
 /// A flapping node is cut off once in this time.
 pub(super) const FLAP_TIME: Duration = Duration::from_secs(8);
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum Fault {
     Kill,
     SlowSyncs,
@@ -24,8 +26,14 @@ pub(super) enum Fault {
 }
 
 impl Fault {
-    pub(super) const ALL: [Fault; 10] =
-        [Kill, SlowSyncs, Freeze, Flapping, OneWay, Distance, CutOff, PacketLoss, Replace, Lose];
+    /// Without names, all faults.
+    pub(super) fn select(names: &[String]) -> anyhow::Result<Vec<Fault>> {
+        if names.is_empty() {
+            return Ok(Fault::value_variants().to_vec());
+        }
+        let parse = |name: &String| Fault::from_str(name, false).map_err(anyhow::Error::msg);
+        names.iter().map(parse).collect::<Result<_, _>>().context("--faults")
+    }
 
     /// With the default pause, a sickness lasts well beyond its verdict.
     pub(super) fn duration(self, pause: Duration) -> Duration {
@@ -61,7 +69,7 @@ mod tests {
     #[test]
     fn slow_or_leaving_node_excuses_no_lost_job() {
         let interrupts = |fault: &Fault| fault.interruptions(Duration::from_secs(1)) > 0;
-        let excusing = Vec::from_iter(Fault::ALL.into_iter().filter(interrupts));
+        let excusing = Vec::from_iter(Fault::select(&[]).unwrap().into_iter().filter(interrupts));
         assert_eq!(excusing, [Kill, Freeze, Flapping, CutOff, Lose]);
     }
 }

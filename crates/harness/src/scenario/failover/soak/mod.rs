@@ -142,8 +142,9 @@ impl<'a> Soak<'a> {
     async fn inject(&mut self, clients: &Clients) -> anyhow::Result<String> {
         let options = &self.context.options;
         let hold = self.context.directory.join(HOLD_FILE);
+        let round = Fault::select(&options.faults)?;
         let began = Instant::now();
-        while self.faults < Fault::ALL.len() || began.elapsed() < options.duration {
+        while self.faults < round.len() || began.elapsed() < options.duration {
             let began_ms = now_ms();
             let has_backlog = self.faults.is_multiple_of(BACKLOG_EVERY);
             if has_backlog {
@@ -157,10 +158,10 @@ impl<'a> Soak<'a> {
                 clients.addresses.replace(addresses.clone());
                 self.transfers.set_addresses(addresses);
             };
-            if self.faults == Fault::ALL.len() {
+            if self.faults == round.len() {
                 self.site.grow(set_addresses).await?;
             }
-            let fault = Fault::ALL[self.faults % Fault::ALL.len()];
+            let fault = round[self.faults % round.len()];
             let starts = self.output_lengths()?;
             if self.site.inject(fault, set_addresses).await? {
                 self.note_failures(fault.interruptions(options.pause), &starts)?;
@@ -182,7 +183,7 @@ impl<'a> Soak<'a> {
             "{} in {:.0?}, in turn {:?}; {} hit the node of the job queues; {} nodes in the end",
             self.faults,
             began.elapsed(),
-            Fault::ALL,
+            round,
             self.site.faults_of_named_node,
             self.site.cluster.size()
         ))
