@@ -4,12 +4,14 @@ import subprocess
 import sys
 
 import abandoned_pops
+import abandoned_records
 from celery import Celery
 from kombu.exceptions import OperationalError
 from producer import complete, produce
 from settings import CA, MASTER, PASSWORD, SENTINELS, TIMEOUT, TIMEOUTS, TLS, WORKERS
 
 abandoned_pops.report()
+abandoned_records.report()
 app = Celery("celery_tasks")
 app.conf.broker_url = ";".join(f"sentinel://:{PASSWORD}@{address}" for address in SENTINELS)
 app.conf.broker_use_ssl = {"ssl_ca_certs": CA} if CA else False

@@ -2,19 +2,32 @@
 //!
 //! A worker that uses `BRPOP` loses the job on its way if its node is killed, frozen or cut off, or
 //! if it gives up its connection. Each such event excuses one job that may have been on its way at
-//! that time. The program must have one worker, and a queue that keeps its order. Positions in its
-//! output serve as times.
+//! that time. If the worker gives up while it records a job that it has received, it names that
+//! job. The program must have one worker, and a queue that keeps its order. Positions in its output
+//! serve as times.
 
+use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 /// A worker prints this line when it closes a connection on which it awaits a pop.
 const GAVE_UP: &str = "gave up";
 
-/// The lost jobs without an excuse. `failures` has the bytes of `output` that were printed during
-/// each failure of the worker's node.
-pub fn unexcused(output: &str, failures: &[Range<usize>]) -> anyhow::Result<Vec<u64>> {
-    let mut excuses = failures.to_vec();
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+pub enum Excuse {
+    NodeFailed,
+    GaveUpPop,
+    GaveUpRecord,
+}
+
+/// Each lost job, with its excuse if it has one. `failures` has the bytes of `output` that were
+/// printed during each failure of the worker's node.
+pub fn trace(
+    output: &str,
+    failures: &[Range<usize>],
+) -> anyhow::Result<BTreeMap<u64, Option<Excuse>>> {
+    let mut events = Vec::from_iter(failures.iter().map(|at| (at.clone(), Excuse::NodeFailed)));
+    let mut unrecorded = BTreeSet::new();
     let mut acknowledged = BTreeMap::new();
     let mut completed = BTreeSet::new();
     // The position of each completion that is the highest so far.
@@ -32,31 +45,42 @@ pub fn unexcused(output: &str, failures: &[Range<usize>]) -> anyhow::Result<Vec<
                     progress.insert(job, position);
                 }
             }
-            _ if line == GAVE_UP => excuses.push(position..position),
+            Some(("unrecorded", job)) => {
+                unrecorded.insert(job.parse::<u64>()?);
+            }
+            _ if line == GAVE_UP => events.push((position..position, Excuse::GaveUpPop)),
             _ => {}
         }
         position += line.len() + 1;
     }
-    excuses.sort_by_key(|excuse| excuse.end);
-    let mut jobs = Vec::new();
+    events.sort_by_key(|(at, _)| at.end);
+    let mut jobs = BTreeMap::new();
     for &job in acknowledged.keys().filter(|job| !completed.contains(job)) {
+        if unrecorded.contains(&job) {
+            jobs.insert(job, Some(Excuse::GaveUpRecord));
+            continue;
+        }
         // Its pop follows the enqueue of the previous job, and precedes the end of a later one.
         let earliest = acknowledged.range(..job).next_back().map_or(0, |(_, at)| *at);
         let latest = progress.range(job..).next().map_or(usize::MAX, |(_, at)| *at);
-        match excuses.iter().position(|excuse| excuse.start <= latest && earliest <= excuse.end) {
-            Some(index) => drop(excuses.remove(index)),
-            None => jobs.push(job),
-        }
+        let event = events.iter().position(|(at, _)| at.start <= latest && earliest <= at.end);
+        jobs.insert(job, event.map(|index| events.remove(index).1));
     }
     Ok(jobs)
+}
+
+/// The jobs of a [`trace`] that the store must answer for.
+pub fn unexcused(jobs: &BTreeMap<u64, Option<Excuse>>) -> Vec<u64> {
+    jobs.iter().filter(|(_, excuse)| excuse.is_none()).map(|(job, _)| *job).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// `+N` is acknowledged, `-N` completed, and `!` gave up. A failure lasts from `[` to `]`.
-    fn unexcused_in(events: &str) -> Vec<u64> {
+    /// `+N` is acknowledged, `-N` completed, `?N` unrecorded, and `!` gave up. A failure lasts from
+    /// `[` to `]`.
+    fn trace_of(events: &str) -> BTreeMap<u64, Option<Excuse>> {
         let mut output = String::new();
         let mut failures = Vec::new();
         let mut began = 0;
@@ -64,12 +88,25 @@ mod tests {
             match event.split_at(1) {
                 ("+", job) => output += &format!("acknowledged {job}\n"),
                 ("-", job) => output += &format!("completed {job}\n"),
+                ("?", job) => output += &format!("unrecorded {job}\n"),
                 ("!", _) => output += "gave up\n",
                 ("[", _) => began = output.len(),
                 _ => failures.push(began..output.len()),
             }
         }
-        unexcused(&output, &failures).expect("valid")
+        trace(&output, &failures).expect("valid")
+    }
+
+    fn unexcused_in(events: &str) -> Vec<u64> {
+        unexcused(&trace_of(events))
+    }
+
+    #[test]
+    fn abandoned_record_excuses_only_its_own_job() {
+        assert_eq!(unexcused_in("+1 +2 ?1 +3 -3"), [2]);
+        assert_eq!(unexcused_in("+1 +2 ?1 -1 +3 -3"), [2]);
+        let excuses = [Excuse::GaveUpRecord, Excuse::GaveUpPop, Excuse::NodeFailed].map(Some);
+        assert_eq!(trace_of("+1 ?1 +2 ! [ +3 ] +4 -4"), (1..).zip(excuses).collect());
     }
 
     #[test]

@@ -225,7 +225,9 @@ impl<'a> Soak<'a> {
             let counts = queue.counts()?;
             if queue.kind.may_lose {
                 let failures = self.failures.remove(name).unwrap_or_default();
-                let jobs = lost_jobs::unexcused(&queue.app.output()?, &failures)?;
+                let trace = lost_jobs::trace(&queue.app.output()?, &failures)?;
+                let jobs = lost_jobs::unexcused(&trace);
+                report.figure(format!("{name}, lost jobs and their excuses"), trace);
                 let fault = format!("{name} lost the jobs {jobs:?} while its node served it");
                 report.require(jobs.is_empty(), fault);
             } else {
