@@ -3,8 +3,8 @@
 //! A worker that uses `BRPOP` loses the job on its way if its node is killed, frozen or cut off, or
 //! if it gives up its connection. Each such event excuses one job that may have been on its way at
 //! that time. If the worker gives up while it records a job that it has received, it names that
-//! job. The program must have one worker, and a queue that keeps its order. Positions in its output
-//! serve as times.
+//! job, which is excused unless the record turns up after all. The program must have one worker,
+//! and a queue that keeps its order. Positions in its output serve as times.
 
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
@@ -48,6 +48,9 @@ pub fn trace(
             Some(("unrecorded", job)) => {
                 unrecorded.insert(job.parse::<u64>()?);
             }
+            Some(("recorded", job)) => {
+                unrecorded.remove(&job.parse()?);
+            }
             _ if line == GAVE_UP => events.push((position..position, Excuse::GaveUpPop)),
             _ => {}
         }
@@ -78,8 +81,8 @@ pub fn unexcused(jobs: &BTreeMap<u64, Option<Excuse>>) -> Vec<u64> {
 mod tests {
     use super::*;
 
-    /// `+N` is acknowledged, `-N` completed, `?N` unrecorded, and `!` gave up. A failure lasts from
-    /// `[` to `]`.
+    /// `+N` is acknowledged, `-N` completed, `?N` unrecorded, `=N` recorded, and `!` gave up. A
+    /// failure lasts from `[` to `]`.
     fn trace_of(events: &str) -> BTreeMap<u64, Option<Excuse>> {
         let mut output = String::new();
         let mut failures = Vec::new();
@@ -89,6 +92,7 @@ mod tests {
                 ("+", job) => output += &format!("acknowledged {job}\n"),
                 ("-", job) => output += &format!("completed {job}\n"),
                 ("?", job) => output += &format!("unrecorded {job}\n"),
+                ("=", job) => output += &format!("recorded {job}\n"),
                 ("!", _) => output += "gave up\n",
                 ("[", _) => began = output.len(),
                 _ => failures.push(began..output.len()),
@@ -107,6 +111,12 @@ mod tests {
         assert_eq!(unexcused_in("+1 +2 ?1 -1 +3 -3"), [2]);
         let excuses = [Excuse::GaveUpRecord, Excuse::GaveUpPop, Excuse::NodeFailed].map(Some);
         assert_eq!(trace_of("+1 ?1 +2 ! [ +3 ] +4 -4"), (1..).zip(excuses).collect());
+    }
+
+    #[test]
+    fn abandoned_record_that_was_applied_excuses_nothing() {
+        assert_eq!(unexcused_in("+1 ?1 =1 +2 -2"), [1]);
+        assert!(unexcused_in("+1 ?1 =1 ?1 +2 -2").is_empty());
     }
 
     #[test]
