@@ -8,7 +8,7 @@ use std::time::Duration;
 /// A flapping node is cut off once in this time.
 pub(super) const FLAP_TIME: Duration = Duration::from_secs(8);
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub(super) enum Fault {
     Kill,
     SlowSyncs,

@@ -6,7 +6,7 @@ use super::clients::{Clients, REFUSALS};
 use super::faults::Fault;
 use super::outages::{Outages, RECOVERY_MS};
 use crate::redis_client::{Credentials, last_text};
-use anyhow::{bail, ensure};
+use anyhow::{Context, bail, ensure};
 use flotilla_local_cluster::follower::now_ms;
 use futures_util::future::try_join_all;
 use std::cell::Cell;
@@ -121,6 +121,7 @@ pub(crate) async fn run_without_faults(
 /// on a slow disk (docs/concepts/guarantees.md).
 pub(super) fn check(all: &[Impatient], outages: &Outages) -> anyhow::Result<String> {
     ensure!(all.iter().all(|client| client.acknowledged > 0), "a client has got no reply");
+    let mut late: BTreeMap<Fault, usize> = BTreeMap::new();
     for client in all {
         let is_excuse = |fault: &Fault| {
             matches!(fault, Fault::Distance | Fault::PacketLoss)
@@ -128,16 +129,15 @@ pub(super) fn check(all: &[Impatient], outages: &Outages) -> anyhow::Result<Stri
         };
         for time_ms in &client.late {
             let faults = outages.faults_near(time_ms, 0);
-            ensure!(
-                faults.iter().any(is_excuse),
-                "the write of {time_ms:?} ms has undone a later one, during {faults:?}"
-            );
+            let excuse = faults.iter().copied().find(is_excuse).with_context(|| {
+                format!("the write of {time_ms:?} ms has undone a later one, during {faults:?}")
+            })?;
+            *late.entry(excuse).or_default() += 1;
         }
     }
-    let late: usize = all.iter().map(|client| client.late.len()).sum();
     let sent: u64 = all.iter().map(|client| client.sent).sum();
     let abandoned: usize = all.iter().map(|client| client.timeouts.len()).sum();
-    Ok(format!("{sent} writes, {abandoned} given up, {late} late beside a slow link or disk"))
+    Ok(format!("{sent} writes, {abandoned} given up; the late ones by fault: {late:?}"))
 }
 
 pub(super) fn timeouts_without_fault(all: &[Impatient], outages: &Outages) -> usize {
@@ -163,5 +163,16 @@ mod tests {
         assert_eq!(passing(Fault::CutOff), [3, 4]);
         assert_eq!(passing(Fault::SlowSyncs), [3, 4]);
         assert_eq!(passing(Fault::Distance), [2, 3, 4]);
+    }
+
+    #[test]
+    fn report_names_the_fault_of_each_late_write() {
+        let late = vec![1..2, 3..4, 21..22];
+        let client = Impatient { sent: 9, acknowledged: 9, late, ..Impatient::new(1) };
+        let mut outages = Outages::default();
+        outages.note_fault(Fault::Distance, 0..10);
+        outages.note_fault(Fault::SlowSyncs, 20..30);
+        let text = check(&[client], &outages).unwrap();
+        assert!(text.ends_with("{SlowSyncs: 1, Distance: 2}"), "{text}");
     }
 }
