@@ -25,6 +25,8 @@ app.conf.broker_transport_options = {
     "visibility_timeout": 5,
     "unacked_restore_interval": 1,
     "unacked_restore_throttle": 1,
+    # A fault can leave the lock of that return behind, by default for five minutes.
+    "unacked_mutex_expire": 5,
 }
 app.conf.broker_channel_error_retry = True
 work = app.task(complete, name="work")

@@ -28,6 +28,8 @@ pub fn trace(
 ) -> anyhow::Result<BTreeMap<u64, Option<Excuse>>> {
     let mut events = Vec::from_iter(failures.iter().map(|at| (at.clone(), Excuse::NodeFailed)));
     let mut unrecorded = BTreeSet::new();
+    // The position at which each job last went back from its record to the queue.
+    let mut returned = BTreeMap::new();
     let mut acknowledged = BTreeMap::new();
     let mut completed = BTreeSet::new();
     // The position of each completion that is the highest so far.
@@ -49,24 +51,37 @@ pub fn trace(
                 unrecorded.insert(job.parse::<u64>()?);
             }
             Some(("recorded", job)) => {
-                unrecorded.remove(&job.parse()?);
+                let job: u64 = job.parse()?;
+                unrecorded.remove(&job);
+                returned.insert(job, position + line.len());
             }
             _ if line == GAVE_UP => events.push((position..position, Excuse::GaveUpPop)),
             _ => {}
         }
         position += line.len() + 1;
     }
+    let first_end_from = |job: u64| progress.range(job..).next().map_or(usize::MAX, |(_, at)| *at);
+    let time_of_last_pop = |job: u64| match returned.get(&job) {
+        // It follows the enqueue of the previous job, and precedes the end of a later one.
+        None => acknowledged.range(..job).next_back().map_or(0, |(_, at)| *at)..first_end_from(job),
+        // The job returns to the head, so only a pop in flight can take a newer one first.
+        Some(&start) => {
+            let mut newer = acknowledged.iter().filter(|(_, at)| **at > start);
+            start..newer.nth(1).map_or(usize::MAX, |(job, _)| first_end_from(*job))
+        }
+    };
+    let lost = acknowledged.keys().filter(|job| !completed.contains(job));
+    let mut lost = Vec::from_iter(lost.map(|&job| (job, time_of_last_pop(job))));
+    // In these orders, no job takes an event that another one needs.
+    lost.sort_by_key(|(_, pop)| pop.end);
     events.sort_by_key(|(at, _)| at.end);
     let mut jobs = BTreeMap::new();
-    for &job in acknowledged.keys().filter(|job| !completed.contains(job)) {
+    for (job, pop) in lost {
         if unrecorded.contains(&job) {
             jobs.insert(job, Some(Excuse::GaveUpRecord));
             continue;
         }
-        // Its pop follows the enqueue of the previous job, and precedes the end of a later one.
-        let earliest = acknowledged.range(..job).next_back().map_or(0, |(_, at)| *at);
-        let latest = progress.range(job..).next().map_or(usize::MAX, |(_, at)| *at);
-        let event = events.iter().position(|(at, _)| at.start <= latest && earliest <= at.end);
+        let event = events.iter().position(|(at, _)| at.start <= pop.end && pop.start <= at.end);
         jobs.insert(job, event.map(|index| events.remove(index).1));
     }
     Ok(jobs)
@@ -117,6 +132,18 @@ mod tests {
     fn abandoned_record_that_was_applied_excuses_nothing() {
         assert_eq!(unexcused_in("+1 ?1 =1 +2 -2"), [1]);
         assert!(unexcused_in("+1 ?1 =1 ?1 +2 -2").is_empty());
+    }
+
+    #[test]
+    fn returned_job_needs_an_event_during_its_last_pop() {
+        for events in ["+1 ?1 +2 -2 =1 ! +3 -3", "+1 +2 =1 =2 -2 ! +3 -3", "+1 =1 +2 -2 ! +3 -3"] {
+            assert!(unexcused_in(events).is_empty(), "{events}");
+        }
+        for events in ["+1 [ ?1 ] =1 +2 -2", "+1 ! ?1 =1 +2 -2", "+1 =1 +2 -2 +3 -3 !"] {
+            assert_eq!(unexcused_in(events), [1], "{events}");
+        }
+        // Job 2 can use only the first event, and job 1 either.
+        assert!(unexcused_in("+1 +2 =1 ! +3 -3 +4 ! -4").is_empty());
     }
 
     #[test]
