@@ -15,7 +15,7 @@ use std::ops::Range;
 /// builds them again.
 ///
 /// Letters and their lower case come from the compiler, so two builds of one release can differ.
-/// A change of our own, such as another stemmer, must add an offset above all earlier values.
+/// Each change of our own, such as another stemmer, must add 64: Unicode 31 is still below that.
 pub const TERM_RULES: u8 = {
     let (major, minor, _) = char::UNICODE_VERSION;
     assert!(minor < 4);
