@@ -14,23 +14,36 @@ const HASH_FILE: &str = "src/vm/string_hash.c";
 const HASH_LOOP: &str = "for (l1=l; l1>=step; l1-=step)";
 const BEFORE_HASH_LOOP: &str = "extern unsigned int flotilla_hash_string(const char *, size_t); \
                                 if (step > 1) h = flotilla_hash_string(str, l); else";
+const INTERPRETER_FILE_END: &str = "lvm.i";
+/// Otherwise the linker decides where in a cache line the interpreter's loop begins, which changes
+/// its speed by a tenth.
+const ALIGN_LOOPS: &str = "-falign-loops=64";
 
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo::rerun-if-changed={HASH_FILE}");
     let out = PathBuf::from(env::var("OUT_DIR")?);
     let mut build = cc::Build::new();
+    build.warnings(false);
+    let mut interpreter = build.clone();
+    interpreter.flag_if_supported(ALIGN_LOOPS);
     let mut patches = 0;
     for file in preprocess(&out.join("preprocessed"))? {
         let text = fs::read_to_string(&file)?;
         patches += text.matches(HASH_LOOP).count();
         let patched = file.with_extension("i");
         fs::write(&patched, text.replace(HASH_LOOP, &format!("{BEFORE_HASH_LOOP} {HASH_LOOP}")))?;
-        build.file(patched);
+        if patched.to_string_lossy().ends_with(INTERPRETER_FILE_END) {
+            interpreter.file(patched);
+        } else {
+            build.file(patched);
+        }
     }
     assert_eq!(patches, 1, "the source of Lua must contain `{HASH_LOOP}` once");
+    assert_eq!(interpreter.get_files().count(), 1, "Lua must have one `{INTERPRETER_FILE_END}`");
+    build.objects(interpreter.try_compile_intermediates()?);
     // `mlua-sys` calls Lua too, and the linker reads it after this crate.
     build.link_lib_modifier("+whole-archive");
-    build.file(HASH_FILE).warnings(false).try_compile("lua")?;
+    build.file(HASH_FILE).try_compile("lua")?;
     Ok(())
 }
 
