@@ -191,6 +191,11 @@ pub enum ControlCommand {
         replaces: Option<NodeId>,
         token: TokenHash,
     },
+    /// Like `RaiseFormat`, but waits for no member, and ends any planned upgrade. Only for a level
+    /// so low that no node of an earlier release gets a link.
+    SkipToFormat {
+        level: u32,
+    },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -47,7 +47,8 @@ pub struct ControlState {
     pub shards_min: u32,
     /// The desired replicas of each shard if there are enough nodes.
     pub replicas_desired: u32,
-    /// The highest format that nodes may propose and send. Every member supports it.
+    /// The highest format that nodes may propose and send. Below the lowest supported level, they
+    /// use that one.
     pub format_level: u32,
     pub upgrade: Option<Upgrade>,
     /// Increases with each command that changes something.
@@ -261,6 +262,7 @@ impl ControlState {
                 Ok(self.apply_set_upgrade(*expected, *upgrade, &mut rows))
             }
             ControlCommand::RaiseFormat { level } => self.apply_raise_format(*level, &mut rows),
+            ControlCommand::SkipToFormat { level } => Ok(self.apply_format(*level, &mut rows)),
             ControlCommand::SetRebalancing { rebalancing } => {
                 Ok(self.apply_rebalancing(*rebalancing, &mut rows))
             }
@@ -425,8 +427,8 @@ impl ControlState {
         if let Some(replaced) = replaces {
             let record =
                 self.nodes.get(&replaced).ok_or(Refusal::UnknownNode { node: replaced })?;
-            let has_address =
-                self.allows(Feature::ReplacementByAddress) && record.profile.peer == profile.peer;
+            // A logged command that was refused below level 4 must stay refused.
+            let has_address = self.format_level >= 4 && record.profile.peer == profile.peer;
             if record.profile.name != profile.name && !has_address {
                 return Err(Refusal::NotTheHolder { node: replaced });
             }

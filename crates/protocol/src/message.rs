@@ -202,7 +202,7 @@ pub enum PeerMessage {
 }
 
 /// The first message on a link. Partners also get it with a heartbeat if the log has grown.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct LogEnds {
     /// The synced end of the sender's log. `None`: the receiver must keep the one that it has.
     pub own: Option<LogPosition>,
@@ -210,6 +210,10 @@ pub struct LogEnds {
     pub remembered: LogPosition,
     /// Asks for such a message in return.
     pub is_question: bool,
+    /// The sender does not know that the receiver has ever had a log that shows whether it is a
+    /// copy. Only around a skip of format levels, so that the previous release never gets it.
+    #[borsh(skip)]
+    pub expects_early_log: bool,
 }
 
 /// A position in the files of a node's Raft log.
@@ -600,6 +604,7 @@ impl PeerMessage {
             PeerMessage::Unreachable(nodes) => out.write_value(&(34u8, nodes)),
             PeerMessage::Ask { number, question } => out.write_value(&(35u8, number, question)),
             PeerMessage::Answer { number, body } => out.write_value(&(36u8, number, body)),
+            PeerMessage::LogEnds(ends) if ends.expects_early_log => out.write_value(&(48u8, ends)),
             PeerMessage::LogEnds(ends) => out.write_value(&(37u8, ends)),
             PeerMessage::StandingAsk(question) => out.write_value(&(38u8, question)),
             PeerMessage::Standing(question, standing) => {
@@ -708,7 +713,10 @@ impl PeerMessage {
             34 => PeerMessage::Unreachable(r.value("nodes")?),
             35 => PeerMessage::Ask { number: r.u64("number")?, question: r.value("question")? },
             36 => PeerMessage::Answer { number: r.u64("number")?, body: r.bytes("answer")? },
-            37 => PeerMessage::LogEnds(r.value("log ends")?),
+            kind @ (37 | 48) => PeerMessage::LogEnds(LogEnds {
+                expects_early_log: kind == 48,
+                ..r.value("log ends")?
+            }),
             38 => PeerMessage::StandingAsk(r.value("question")?),
             39 => PeerMessage::Standing(r.value("question")?, r.value("standing")?),
             40 => PeerMessage::Heartbeat(r.value("heartbeat")?),
@@ -741,9 +749,12 @@ mod tests {
             own: Some(LogPosition { segment: 2, offset: 3 }),
             remembered: LogPosition { segment: 4, offset: 5 },
             is_question: false,
+            expects_early_log: false,
         };
         let bytes = b"\x25\x01\x02\0\0\0\0\0\0\0\x03\0\0\0\x04\0\0\0\0\0\0\0\x05\0\0\0\0";
         assert_encoding(&PeerMessage::LogEnds(ends), bytes);
+        let early = PeerMessage::LogEnds(LogEnds { expects_early_log: true, ..ends });
+        assert_encoding(&early, &[b"\x30", &bytes[1..]].concat());
 
         let question =
             StandingQuestion { number: 1, group: GroupId(2), from: ReplicaId(3), to: ReplicaId(4) };

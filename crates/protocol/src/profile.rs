@@ -93,8 +93,9 @@ pub struct Formats {
 }
 
 impl Formats {
-    /// The format levels that this release supports.
-    pub const SUPPORTED: Formats = Formats { min: 1, max: 7 };
+    /// The format levels at which this release runs: that of the previous release, and its own. It
+    /// opens the data of all lower ones.
+    pub const SUPPORTED: Formats = Formats { min: 6, max: 7 };
 }
 
 impl From<(u32, u32)> for Formats {

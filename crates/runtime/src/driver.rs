@@ -324,6 +324,7 @@ impl Driver {
             executor.push(calls, garbage, due_hashes, self.shared.clock.instant());
         }
         if let Some(peers) = peers {
+            self.runtime.links.set_format_level(peers.format_level);
             self.runtime.links.set_removed(peers.removed);
             self.runtime.links.set_peers(peers.linked);
         }

@@ -210,7 +210,7 @@ impl Feature {
     }
 
     pub const fn is_allowed_at(self, format_level: u32) -> bool {
-        format_level >= self.level()
+        self.level() <= 6 || format_level >= self.level()
     }
 
     /// The error at an earlier level. `subject` needs the feature, such as "this command".

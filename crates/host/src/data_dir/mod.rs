@@ -56,9 +56,8 @@ pub enum DataDirError {
     #[error("{0} is not empty and is not a Flotilla data directory: use a new or empty directory")]
     Foreign(String),
     #[error(
-        "data directory {path} has format {found}, and this release supports formats {} to {}: \
-         run the release that wrote it, or the one after it",
-        supported.min,
+        "data directory {path} has format {found}, and this release supports formats 1 to {}: \
+         run the release that wrote it, or a later one",
         supported.max
     )]
     OtherFormat { path: String, found: u32, supported: Formats },
@@ -100,7 +99,7 @@ impl DataDir {
             Ok(text) => {
                 let found = DataDir::parse_marker(&text)
                     .ok_or_else(|| DataDirError::Damaged(marker.display().to_string()))?;
-                if !(supported.min..=supported.max).contains(&found) {
+                if !(1..=supported.max).contains(&found) {
                     return Err(DataDirError::OtherFormat {
                         path: path.display().to_string(),
                         found,

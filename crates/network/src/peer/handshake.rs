@@ -3,20 +3,31 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 use flotilla_protocol::message::Channel;
+use flotilla_protocol::request::Formats;
 use flotilla_types::wire::{DecodeError, Reader, Write};
 use flotilla_types::{ClusterId, NodeId};
 use std::io;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-/// The lowest and the highest supported link format.
-pub const LINK_FORMATS: (u32, u32) = (5, 5);
+/// The link formats of the previous release and of this one.
+pub const LINK_FORMATS: (u32, u32) = (5, 6);
+/// No earlier release accepts these.
+pub(super) const OWN_LINK_FORMATS: (u32, u32) = (LINK_FORMATS.1, LINK_FORMATS.1);
 
 const MAGIC: &[u8; 8] = b"FLOTLINK";
 /// In the reason of a refusal. It is part of the link format.
 pub(super) const OTHER_CLUSTER: &str = "belongs to cluster";
+/// Likewise, in all releases.
+pub(super) const OTHER_FORMATS: &str = "link formats";
 const BODY_BYTES_MAX: usize = 1024;
 /// The longest host name (RFC 1035, section 2.3.4) and a port.
 const ADDRESS_BYTES_MAX: usize = 255 + 6;
+
+/// The link formats that a member offers. Older releases have the link format of the previous one,
+/// and only the format level of the cluster keeps them out. So no other level may offer it.
+pub(super) fn formats_at(format_level: u32) -> (u32, u32) {
+    if format_level == Formats::SUPPORTED.min { LINK_FORMATS } else { OWN_LINK_FORMATS }
+}
 
 /// The first message of the dialing node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -76,19 +87,18 @@ pub enum HandshakeError {
 }
 
 impl Hello {
-    /// Checks the hello as `node` of `cluster`, and chooses the format.
+    /// Checks the hello as `node` of `cluster`, and chooses one of the formats `ours`.
     ///
     /// # Errors
     /// With the reason if the connection must be refused.
-    pub fn check(&self, cluster: ClusterId, node: NodeId) -> Result<u32, String> {
+    pub fn check(&self, cluster: ClusterId, node: NodeId, ours: (u32, u32)) -> Result<u32, String> {
         let theirs = self.formats;
-        let ours = LINK_FORMATS;
         let low = theirs.0.max(ours.0);
         let high = theirs.1.min(ours.1);
         if low > high {
             return Err(format!(
-                "node {} supports link formats {} to {}, node {node} supports {} to {}: stop the \
-                 nodes of the earlier release, and upgrade all of them",
+                "node {} supports {OTHER_FORMATS} {} to {}, node {node} supports {} to {}: stop \
+                 the nodes of the earlier release, and upgrade all of them",
                 self.node, theirs.0, theirs.1, ours.0, ours.1
             ));
         }

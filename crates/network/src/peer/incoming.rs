@@ -110,7 +110,7 @@ impl Links {
             return if is_removed { Answer::Removed } else { Answer::Unknown };
         }
         let is_crowded = self.0.incoming.borrow().len() >= options.connections_max;
-        match hello.check(options.cluster, options.node) {
+        match hello.check(options.cluster, options.node, self.0.formats.get()) {
             Ok(_) if is_removed => Answer::Removed,
             Ok(_) if is_crowded && peer.is_none() => Answer::Unknown,
             Ok(format) => Answer::Accepted { format },

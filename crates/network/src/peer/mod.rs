@@ -52,7 +52,7 @@ mod unsent;
 pub use claim::{Claim, wait_for_claim};
 pub use incoming::listen;
 pub use options::LinkOptions;
-pub use reach::{answer_while_joining, runs_at};
+pub use reach::{answer_while_joining, runs_at, runs_earlier_release};
 pub use remote::LinkStats;
 pub use socket::{bind, reserve};
 
@@ -94,6 +94,8 @@ pub struct Links(Rc<Shared>);
 struct Shared {
     options: LinkOptions,
     acceptor: Acceptor,
+    /// The lowest and the highest link format that it offers.
+    formats: Cell<(u32, u32)>,
     events: EventSink,
     /// At least one.
     threads: Vec<Rc<LinkThread>>,
@@ -158,6 +160,7 @@ impl Links {
             send_budget: Arc::new(SendBudget::new(bytes_max - receive_bytes_max)),
             receive_budget: Arc::new(ReceiveBudget::new(receive_bytes_max)),
             acceptor: options.key.acceptor()?,
+            formats: Cell::new(handshake::OWN_LINK_FORMATS),
             options,
             events,
             peers: RefCell::default(),

@@ -375,7 +375,7 @@ async fn connect(
     };
     socket::set_options(&stream).map_err(NotConnected::Io)?;
     let hello = Hello {
-        formats: handshake::LINK_FORMATS,
+        formats: links.0.formats.get(),
         cluster: options.cluster,
         node: options.node,
         to: shared.remote.node,
@@ -397,9 +397,7 @@ async fn connect(
         Ok(Ok(greeted)) => greeted,
     };
     match answer {
-        Answer::Accepted { format }
-            if (handshake::LINK_FORMATS.0..=handshake::LINK_FORMATS.1).contains(&format) =>
-        {
+        Answer::Accepted { format } if (hello.formats.0..=hello.formats.1).contains(&format) => {
             Ok((stream, encryption))
         }
         Answer::Accepted { format } => {

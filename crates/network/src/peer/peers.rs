@@ -1,7 +1,7 @@
 //! Tracks the peers: their addresses, and whether their links are up.
 
 use super::outgoing::Outgoing;
-use super::{Links, Peer, Reported, incoming};
+use super::{Links, Peer, Reported, handshake, incoming};
 use flotilla_node::turn::effect::PeerAddress;
 use flotilla_node::turn::event::Event;
 use flotilla_protocol::message::Channel;
@@ -10,6 +10,11 @@ use flotilla_types::{IdMap, IdSet, NodeId};
 const LOG_TARGET: &str = "flotilla_server::peer::peers";
 
 impl Links {
+    /// Decides whether nodes of the previous release get new connections.
+    pub fn set_format_level(&self, format_level: u32) {
+        self.0.formats.set(handshake::formats_at(format_level));
+    }
+
     /// Closes the connections of nodes that were removed from the cluster, and refuses new ones.
     pub fn set_removed(&self, removed: IdSet<NodeId>) {
         for ((node, _), current) in self.0.incoming.borrow().iter() {

@@ -4,10 +4,10 @@
 //! The member that receives the join request dials the node, which answers that it is joining.
 //!
 //! The same handshake detects a second node on a copy of a data directory. Both would vote with the
-//! same id.
+//! same id. It also finds the members that run an earlier release.
 
 use super::handshake::{self, Answer, Hello};
-use super::{Links, connection, socket};
+use super::{LinkOptions, Links, connection, socket};
 use crate::tls::{Acceptor, Socket};
 use flotilla_client::{Resolver, dial};
 use flotilla_host::socket_owner::{Owner, owner_of_server};
@@ -38,7 +38,7 @@ pub async fn answer_while_joining(listener: &TcpListener, node: NodeId, tls: &Ac
         let greeting = async {
             let mut stream = Socket::accept(stream, tls).await?;
             let hello = handshake::accept(&mut stream).await?;
-            let answer = match hello.check(hello.cluster, node) {
+            let answer = match hello.check(hello.cluster, node, handshake::LINK_FORMATS) {
                 Ok(_) => Answer::Joining,
                 Err(reason) => Answer::Refused { reason },
             };
@@ -73,6 +73,35 @@ pub async fn runs_at(address: &str, cluster: ClusterId, node: NodeId) -> Option<
     timeout(RUNS_TIME_MAX, ask).await.ok()?
 }
 
+/// Whether this member answers, and refuses the link format of this release.
+pub async fn runs_earlier_release(
+    options: &LinkOptions,
+    member: NodeId,
+    address: &PeerAddress,
+) -> bool {
+    let hello = Hello {
+        formats: handshake::OWN_LINK_FORMATS,
+        cluster: options.cluster,
+        node: options.node,
+        to: member,
+        incarnation: 0,
+        number: 0,
+        // A member that accepts this channel does not take it for a link.
+        channel: Channel::Bulk,
+        address: None,
+        http: None,
+    };
+    let greeting = async {
+        let stream = open(&options.resolver, &address.address, REACH_TIME_MAX).await?;
+        connection::greet(options, address, stream, &hello).await
+    };
+    let Ok(Ok((_, _, Answer::Refused { reason }))) = timeout(REACH_TIME_MAX, greeting).await else {
+        return false;
+    };
+    // A node of another cluster may have got the address.
+    reason.contains(handshake::OTHER_FORMATS) && reason.contains(&format!("node {member} "))
+}
+
 /// `time_max` does not include the lookup.
 async fn open(resolver: &Resolver, address: &str, time_max: Duration) -> io::Result<TcpStream> {
     let addresses = resolver.resolve(address).await?;
@@ -104,7 +133,7 @@ impl Links {
             .await
             .map_err(|error| error.to_string())?;
         let hello = Hello {
-            formats: handshake::LINK_FORMATS,
+            formats: self.0.formats.get(),
             cluster: options.cluster,
             node: options.node,
             to: node,

@@ -3,17 +3,15 @@
 use super::Node;
 use crate::turn::effect::Notice;
 use flotilla_protocol::message::PeerMessage;
-use flotilla_types::{Feature, NodeId};
+use flotilla_types::NodeId;
 
 impl Node {
     pub(super) fn handle_link_up(&mut self, peer: NodeId) {
         if self.cx.is_removed(peer) {
             return; // It was removed while this event waited.
         }
-        if self.cx.control.allows(Feature::UnsureReplicas) {
-            self.known_ends.handle_link_up(peer);
-            self.send_log_ends(peer);
-        }
+        self.known_ends.handle_link_up(peer);
+        self.send_log_ends(peer);
         let Node { cx, turn, router, shards, .. } = self;
         let greeting = cx.peers.greet(peer, &cx.control, cx.now);
         router.handle_link_up();

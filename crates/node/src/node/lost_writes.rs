@@ -9,7 +9,7 @@ use super::Node;
 use crate::turn::Context;
 use flotilla_protocol::message::{LogEnds, LogPosition, PeerMessage};
 use flotilla_storage::log::{LogEnd, Recovered, Tail};
-use flotilla_types::{Feature, IdMap, IdSet, NodeId, planted_bug};
+use flotilla_types::{IdMap, NodeId, planted_bug};
 use std::collections::BTreeSet;
 
 /// For each peer. Beyond this, the oldest end counts as confirmed.
@@ -45,12 +45,10 @@ pub(super) struct KnownEnds {
     /// The end when a peer was last heard. A reverted machine hears nothing on its old links, so it
     /// announces no new end that could hide the lost one.
     to_send: LogPosition,
-    /// Whether the process started at a format level at which all peers answer.
+    /// Whether the process started with a log, which may lack writes.
     awaits_peers: bool,
     /// The peers that have said what they remember of earlier processes.
     heard: IdMap<NodeId, Exchange>,
-    /// The peers that this process has heard below format level 3.
-    heard_before_upgrade: IdSet<NodeId>,
 }
 
 #[derive(Debug, Default)]
@@ -95,25 +93,16 @@ impl KnownEnds {
     pub(super) fn new(cx: &Context) -> KnownEnds {
         let log = cx.config.log_at_start;
         let synced = log.map(|log| position(log.end)).unwrap_or_default();
-        KnownEnds {
-            synced,
-            to_send: synced,
-            awaits_peers: log.is_some() && cx.control.allows(Feature::UnsureReplicas),
-            heard: IdMap::new(),
-            heard_before_upgrade: IdSet::new(),
-        }
+        KnownEnds { synced, to_send: synced, awaits_peers: log.is_some(), heard: IdMap::new() }
     }
 
     pub(super) fn note_synced(&mut self, end: LogEnd) {
         self.synced = position(end);
     }
 
-    /// Call this after handling messages of the peer.
-    pub(super) fn note_heard(&mut self, peer: NodeId, cx: &Context) {
+    /// Call this after handling messages of a peer.
+    pub(super) fn note_heard(&mut self) {
         self.to_send = self.synced;
-        if !cx.control.allows(Feature::UnsureReplicas) {
-            self.heard_before_upgrade.insert(peer);
-        }
     }
 
     /// Why this node may have lost writes, according to a peer's first [`LogEnds`].
@@ -124,10 +113,8 @@ impl KnownEnds {
                 cx.control.name_of(peer)
             ));
         }
-        // An upgrade ends only with the consent of all members, so a node rarely misses that. Its
-        // earlier files do not show whether they are a copy.
-        let has_missed_upgrade = !cx.control.allows(Feature::UnsureReplicas)
-            && !self.heard_before_upgrade.contains(&peer);
+        // These files do not show whether they are a copy, but the peer knows of later ones.
+        let has_missed_upgrade = cx.control.has_early_logs() && !ends.expects_early_log;
         has_missed_upgrade.then(|| "its files are from before the end of the upgrade".to_owned())
     }
 
@@ -149,13 +136,14 @@ impl Node {
     /// would write nothing.
     pub(super) fn begin_log_format(&mut self) {
         let is_plain = self.cx.config.log_at_start.is_some_and(|log| !log.has_sector_checksums);
-        if is_plain && self.cx.control.allows(Feature::SectorChecksums) {
+        if is_plain {
             self.save_control();
         }
     }
 
     pub(super) fn send_log_ends(&mut self, peer: NodeId) {
-        let mut ends = LogEnds { own: None, remembered: LogPosition::default(), is_question: true };
+        let expects_early_log = self.cx.control.may_have_early_log(peer);
+        let mut ends = LogEnds { is_question: true, expects_early_log, ..LogEnds::default() };
         if let Some(exchange) = self.known_ends.heard.get_mut(&peer) {
             // The peer must keep its evidence until the log here has the mark.
             if !exchange.is_awaited && !self.shards.is_unsure_mark_unsynced() {
@@ -165,6 +153,7 @@ impl Node {
                 own: exchange.sent,
                 remembered: exchange.received,
                 is_question: exchange.is_awaited,
+                expects_early_log,
             };
         }
         self.turn.send(peer, PeerMessage::LogEnds(ends));
@@ -172,9 +161,6 @@ impl Node {
 
     /// Repeats open questions, and updates the nodes that share a group with this one.
     pub(super) fn announce_log_end(&mut self) {
-        if !self.cx.control.allows(Feature::UnsureReplicas) {
-            return;
-        }
         let partners = self.shards.member_nodes();
         for peer in self.cx.peers.linked() {
             let sent = self.known_ends.heard.get(&peer).and_then(|exchange| exchange.sent);

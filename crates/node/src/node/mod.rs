@@ -234,7 +234,7 @@ impl Node {
                     self.handle_message(from, message);
                     self.deliver();
                 }
-                self.known_ends.note_heard(from, &self.cx);
+                self.known_ends.note_heard();
             }
             Event::Unsent { to, answer } => self.handle_message(to, *answer),
             Event::LinkUp { peer } => self.handle_link_up(peer),

@@ -19,6 +19,7 @@ impl Peers {
         PeerList {
             linked: others.map(|(node, record)| (node, address(node, &record.profile))).collect(),
             removed: removed.map(|(node, _)| *node).collect(),
+            format_level: control.format_level,
         }
     }
 

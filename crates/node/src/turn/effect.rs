@@ -119,6 +119,8 @@ pub struct PeerList {
     pub linked: Vec<(NodeId, PeerAddress)>,
     /// Nodes that were removed. If one of them connects, it is notified.
     pub removed: IdSet<NodeId>,
+    /// Of the cluster. It decides whether nodes of the previous release get a link.
+    pub format_level: u32,
 }
 
 /// Where a node listens for others.

@@ -9,9 +9,11 @@ mod control;
 mod error;
 mod log;
 mod lost_log;
+mod mixed_cluster;
 mod store;
 
 pub use error::{ConvertError, REPAIR_ADVICE};
+pub(crate) use mixed_cluster::{check_members, skips_levels};
 pub use store::ConvertedStore;
 
 use flotilla_host::data_dir::{CONVERTED_FORMAT, DataDir};

@@ -41,6 +41,11 @@ pub enum ServerError {
     Boot { path: String, reason: BootError },
     #[error("data directory {path} is from release 0.1, and was not converted: {reason}")]
     Convert { path: String, reason: ConvertError },
+    #[error(
+        "{member} runs an earlier release: stop all nodes first, and then start them with this \
+         one; or upgrade node by node to 0.7, and finish that upgrade"
+    )]
+    MixedCluster { member: String },
     #[error("data directory {path} cannot be used: {reason}")]
     Start { path: String, reason: StartError },
     #[error("cannot {attempted}: {source}")]

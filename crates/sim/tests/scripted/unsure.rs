@@ -307,7 +307,8 @@ fn running_node_is_unsure_if_a_peer_remembers_more_than_it_has_said() {
     restart_as_copy(&mut world, 0);
     assert_is_unsure_for_a_while(&mut world);
     let remembered = LogPosition { segment: u64::MAX, offset: 0 };
-    let messages = vec![PeerMessage::LogEnds(LogEnds { own: None, remembered, is_question: true })];
+    let messages =
+        vec![PeerMessage::LogEnds(LogEnds { remembered, is_question: true, ..LogEnds::default() })];
     let from = world.hosts[1].node_id().expect("it runs");
     world.deliver(0, Event::Messages { from, messages });
     assert_is_unsure_for_a_while(&mut world);
@@ -323,7 +324,8 @@ fn writes_of_a_node_that_hears_nothing_do_not_hide_a_lost_end() {
     request(&mut world, host, Request::Write(Mutation::put(key(), "w")), seconds(1));
     let end = world.hosts[host].running().expect("it runs").log.synced_end();
     let remembered = LogPosition { segment: end.segment, offset: end.offset };
-    let messages = vec![PeerMessage::LogEnds(LogEnds { own: None, remembered, is_question: true })];
+    let messages =
+        vec![PeerMessage::LogEnds(LogEnds { remembered, is_question: true, ..LogEnds::default() })];
     let from = world.hosts[(host + 1) % 3].node_id().expect("it runs");
     world.deliver(host, Event::Messages { from, messages });
     assert!(world.run_until_true(seconds(1), World::has_unsure_replicas));

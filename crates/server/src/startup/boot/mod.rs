@@ -6,6 +6,7 @@ mod inspection;
 mod storage;
 
 use super::second_cluster;
+use crate::convert as earlier;
 use crate::startup::ServerError;
 use crate::startup::join::{self, JoinError, Seeds};
 use cluster_checks::{check_cluster, check_guessed_host, check_join, find_cluster};
@@ -51,6 +52,7 @@ pub(crate) async fn start_up(
     let options = boot_options(config, creates, profile, rng);
     let inspection = inspect(config, data_dir, options, progress).await?;
     let key_file = DataDir::key_file(data_dir.path());
+    let mut lowest_mark = config.formats.min;
     if let Some(identity) = &inspection.member {
         if config.has_guessed_host {
             check_guessed_host(identity, profile)?;
@@ -58,6 +60,10 @@ pub(crate) async fn start_up(
         progress.set("looking for the cluster");
         // A new key is not stored yet, because the start may still be refused.
         let key = NodeKey::load(&key_file, |_| Ok(()))?;
+        if earlier::skips_levels(identity, data_dir) {
+            earlier::check_members(config, &key, identity).await?;
+            lowest_mark = config.formats.max;
+        }
         let seen = find_cluster(config, &key, seeds, identity).await;
         check_cluster(seen, data_dir, identity, profile).await?;
     } else if asks_before_creating(config) {
@@ -78,9 +84,8 @@ pub(crate) async fn start_up(
         second_cluster::check_before_creating(config, peer_listener, progress).await?;
     }
     let read = accept(inspection, config, data_dir, progress).await?;
-    if is_new_cluster {
-        data_dir.raise_format(config.formats.max)?;
-    }
+    // No release that cannot read the next writes may start here again.
+    data_dir.raise_format(if is_new_cluster { config.formats.max } else { lowest_mark })?;
     let key =
         &NodeKey::load(&key_file, |private| write_durably(data_dir.path(), &key_file, private))?;
     profile.security = LinkSecurity {
