@@ -80,8 +80,7 @@ impl Shards {
     pub(crate) fn has_merge_backlog(&self, cx: &Context) -> bool {
         let awaited_for = self.merges_awaited_for(cx.now.instant);
         let holds_entries = awaited_for.is_some_and(|time| time < MergePayments::STALL_TIME);
-        (holds_entries || self.checkpoints.waits_for_merges())
-            && cx.control.allows(flotilla_types::Feature::MergeBacklogs)
+        holds_entries || self.checkpoints.waits_for_merges()
     }
 
     /// Whether a damaged replica, or the rows of one, waits for its replacement.

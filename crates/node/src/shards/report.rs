@@ -8,9 +8,7 @@ use crate::turn::Context;
 use flotilla_control::Resharding;
 use flotilla_protocol::report::{Figures, GroupReport, HotKey, Report, ScrubReport};
 use flotilla_types::failure_detection::SILENCE_MAX;
-use flotilla_types::{
-    Feature, GroupId, IdMap, IdSet, LogIndex, NodeId, ReplicaId, ReplicaKey, Term,
-};
+use flotilla_types::{GroupId, IdMap, IdSet, LogIndex, NodeId, ReplicaId, ReplicaKey, Term};
 
 impl Shards {
     /// The replicas on this node.
@@ -62,27 +60,20 @@ impl Shards {
             shutting_down: cx.is_shutting_down,
             damaged: self.repairs.reported_damage(cx),
             links: cx.peers.known_links(&cx.control, cx.now.instant),
-            hot_keys: self.hot_keys(&groups, cx),
+            hot_keys: self.hot_keys(&groups),
             groups,
             figures: Figures::default(),
             sentinel: None,
             usage: self.report_usage(cx),
             indexes: self.report_indexes(),
             waiting_copies: self.waiting_copies(cx),
-            has_damaged_table: self.has_damaged_table() && cx.control.allows(Feature::SizedCopies),
-            probes: cx.peers.probes().filter(|_| cx.control.allows(Feature::Verdicts)),
+            has_damaged_table: self.has_damaged_table(),
+            probes: cx.peers.probes(),
             unsure: self.unsure.report(&self.replicas, &self.repairs, cx),
         }
     }
 
-    fn hot_keys(
-        &self,
-        groups: &IdMap<GroupId, GroupReport>,
-        cx: &Context,
-    ) -> IdMap<GroupId, Vec<HotKey>> {
-        if !cx.control.allows(Feature::HotKeys) {
-            return IdMap::new();
-        }
+    fn hot_keys(&self, groups: &IdMap<GroupId, GroupReport>) -> IdMap<GroupId, Vec<HotKey>> {
         let keys_of = |(group, report): (&GroupId, &GroupReport)| {
             let slot = Resharding::busy_slot(report)?.slot;
             Some((*group, self.replicas[group].slot_stats.hottest_keys(slot).to_vec()))

@@ -8,7 +8,7 @@ use crate::shards::replica::table::Replicas;
 use crate::shards::snapshot::sender::Transfers;
 use crate::turn::{Context, Turn};
 use flotilla_protocol::message::PeerMessage;
-use flotilla_types::{Feature, GroupId, IdMap, LogIndex, Membership, NodeId};
+use flotilla_types::{GroupId, IdMap, LogIndex, Membership, NodeId};
 use std::time::Duration;
 
 /// A follower keeps the entries for this long after the last announcement, to outlast an election.
@@ -34,7 +34,7 @@ pub(super) fn needed_after(
         if members == Members::Answering {
             return raft.last_index();
         }
-        // Its leader may not have announced anything yet, or may have release 0.4.
+        // Its leader may not have announced anything yet.
         if raft.membership().voters.values().any(|node| !cx.is_reachable(*node)) {
             return LogIndex(0);
         }
@@ -54,9 +54,6 @@ pub(super) fn needed_after(
 
 /// Tells the followers if a member lacks much of the tail that they keep in any case.
 pub(crate) fn announce(replicas: &Replicas, transfers: &Transfers, cx: &Context, turn: &mut Turn) {
-    if !cx.control.allows(Feature::NeededEntries) {
-        return;
-    }
     let mut by_node: IdMap<NodeId, Vec<(GroupId, LogIndex)>> = IdMap::new();
     for (group, leader) in replicas.iter().filter(|(_, replica)| replica.is_leader()) {
         let index = needed_after(Members::All, leader, transfers, cx);

@@ -23,7 +23,7 @@ use flotilla_protocol::databases::{Allowance, Allowances, Candidate, DatabaseSte
 use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
 use flotilla_protocol::transaction::{ShardReply, ShardWrite};
 use flotilla_state_machine::PageJob;
-use flotilla_types::{Feature, GroupId, Instant, ReplicaKey, Space, planted_bug};
+use flotilla_types::{GroupId, Instant, ReplicaKey, Space, planted_bug};
 use limiter::{Limiter, TickInput};
 use room::{DiskUse, RecentSpace, Retreat};
 use std::collections::BTreeMap;
@@ -149,9 +149,10 @@ impl Shards {
         self.databases.received_at = cx.now.instant;
     }
 
-    /// Gives the shards their fences, and counts those from an earlier release, one at a time.
+    /// Gives the shards their fences, and counts those that were stored without a tally, one at a
+    /// time.
     pub(super) fn complete_tallies(&mut self, cx: &Context, turn: &mut Turn) {
-        if !cx.control.allows(Feature::DatabaseSettings) || self.is_store_stuck(cx) {
+        if self.is_store_stuck(cx) {
             return;
         }
         let databases = &mut self.databases;

@@ -10,8 +10,8 @@ use flotilla_protocol::databases::{
     DatabaseStatus, DatabaseUsage, ShardUsage, Tally, Total, UsageReport, WaitCause, portion,
 };
 use flotilla_protocol::message::PeerMessage;
+use flotilla_types::Space;
 use flotilla_types::index::{IndexCounts, ShardIndex};
-use flotilla_types::{Feature, Space};
 use std::time::Duration;
 
 const WAIT_REPORT_INTERVAL: Duration = Duration::from_secs(1);
@@ -91,9 +91,6 @@ impl Replica {
 
 impl Shards {
     pub(in crate::shards) fn report_usage(&self, cx: &Context) -> UsageReport {
-        if !cx.control.allows(Feature::DatabaseSettings) {
-            return UsageReport::default();
-        }
         let led = self.replicas.iter().filter(|(_, replica)| replica.is_leader());
         let shards = led
             .map(|(group, replica)| (*group, replica.usage()))
@@ -108,7 +105,7 @@ impl Shards {
         for limiter in self.replicas.values().flat_map(|replica| &replica.limiters) {
             let Some(cause) = limiter.last_wait.take() else { continue };
             let seen_at = self.databases.waits.entry((limiter.database, cause)).or_default();
-            if now >= *seen_at + WAIT_REPORT_INTERVAL && cx.control.allows(Feature::BrakeReports) {
+            if now >= *seen_at + WAIT_REPORT_INTERVAL {
                 *seen_at = now;
                 for node in cx.peers.linked() {
                     turn.send(node, PeerMessage::WritersWait(limiter.database, cause));

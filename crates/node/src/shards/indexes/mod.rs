@@ -26,7 +26,7 @@ use flotilla_protocol::watch::Listed;
 use flotilla_search::Work;
 use flotilla_state_machine::ShardView;
 use flotilla_types::index::{IndexId, IndexStep, ShardIndex};
-use flotilla_types::{ColdSort, Feature, GroupId, Instant, Slots};
+use flotilla_types::{ColdSort, GroupId, Instant, Slots};
 use pace::Review;
 use review::Reviews;
 use std::collections::BTreeMap;
@@ -140,7 +140,7 @@ impl Shards {
     pub(super) fn tick_indexes(&mut self, cx: &Context, turn: &mut Turn) {
         let Indexing { is_active, steps, reviews } = &self.indexing;
         let has_work = *is_active || !steps.is_empty() || !reviews.is_idle();
-        if !(has_work && cx.control.allows(Feature::Search)) {
+        if !has_work {
             return;
         }
         let now = cx.now.instant;

@@ -23,7 +23,7 @@ use flotilla_protocol::step_size::StepSize;
 use flotilla_protocol::transaction::{ShardRead, ShardReply, ShardWrite};
 use flotilla_protocol::watch::Position;
 use flotilla_state_machine::unused_version;
-use flotilla_types::{Feature, GroupId, IdMap, Instant, ReplicaId, planted_bug};
+use flotilla_types::{GroupId, IdMap, Instant, ReplicaId, planted_bug};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -158,15 +158,14 @@ impl Migrator {
         self.release_asked_at = Some(now);
         let number = migration.number;
         let position = replica.history.end();
+        planted_bug!(cx, OpenWithFewerVoters, {
+            let unchecked = MigrationStep::Release { number, size, position };
+            replica.begin_switch(now);
+            return Some(step(migration.source.group(), unchecked));
+        });
         // The source may have gained voters since its last page.
-        let mut is_checked = cx.control.allows(Feature::CheckedReleases);
-        planted_bug!(cx, OpenWithFewerVoters, is_checked = false);
-        let release = if is_checked {
-            let target_voters = replica.group.membership().voters.len() as u32;
-            MigrationStep::CheckedRelease { number, size, position, target_voters }
-        } else {
-            MigrationStep::Release { number, size, position }
-        };
+        let target_voters = replica.group.membership().voters.len() as u32;
+        let release = MigrationStep::CheckedRelease { number, size, position, target_voters };
         let request = step(migration.source.group(), release);
         replica.begin_switch(now);
         Some(request)
@@ -334,10 +333,9 @@ impl Migrations {
             (1_000 * migrator.copied_bytes)
                 .checked_div((cx.now.instant - migrator.since).as_millis() as u64)
         };
-        let reports_clock = cx.control.allows(Feature::ClockReports);
         let has_load = replica.measured_load(cx.now.instant).is_some_and(|load| load > 0);
         SlotReport {
-            clock_ahead_ms: if reports_clock { replica.clock_ahead_ms(cx.time(), cx) } else { 0 },
+            clock_ahead_ms: replica.clock_ahead_ms(cx.time(), cx),
             finished: if own.has_finished() { own.number } else { 0 },
             released: own.released,
             foreign_bytes: own.foreign.bytes.max(0).unsigned_abs(),

@@ -3,7 +3,6 @@
 use crate::shards::databases::room::free_bytes_for;
 use crate::turn::effect::Notice;
 use crate::turn::{Context, Turn};
-use flotilla_types::Feature;
 
 #[derive(Debug, Default)]
 pub(crate) struct Disk {
@@ -62,7 +61,7 @@ impl Disk {
 
     /// The space that neither writes nor caches need, as far as the log may grow into it.
     fn spare_bytes(&self, cx: &Context) -> u64 {
-        if !cx.config.may_log_grow || !cx.control.allows(Feature::LongLogs) {
+        if !cx.config.may_log_grow {
             return 0;
         }
         let caches = cx.control.databases.limits.values().filter(|limit| limit.is_cache);

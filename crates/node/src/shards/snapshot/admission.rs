@@ -12,7 +12,7 @@ use crate::turn::{Context, Turn};
 use flotilla_protocol::copies::{OldRows, WaitingCopy};
 use flotilla_protocol::message::PeerMessage;
 use flotilla_storage::store::CopySpace;
-use flotilla_types::{ByteSize, Feature, GroupId, NodeId, ReplicaKey};
+use flotilla_types::{ByteSize, GroupId, NodeId, ReplicaKey};
 
 impl Shards {
     pub(crate) fn handle_snapshot_chunk(
@@ -138,8 +138,7 @@ impl Shards {
     fn may_end_puts(&self, replica: &Replica, cx: &Context) -> bool {
         let group = replica.key().group;
         let is_successor = || {
-            cx.control.allows(Feature::SizedCopies)
-                && cx.control.groups.get(&group).is_some_and(|record| record.leaving.is_empty())
+            cx.control.groups.get(&group).is_some_and(|record| record.leaving.is_empty())
                 && self.repairs.has_tombstone_in(group)
         };
         replica.is_initialized() || is_successor()

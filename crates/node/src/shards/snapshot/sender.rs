@@ -21,7 +21,7 @@ use flotilla_consensus::{Message, SnapshotMeta};
 use flotilla_protocol::message::PeerMessage;
 use flotilla_protocol::report::Sending;
 use flotilla_state_machine::SnapshotRead;
-use flotilla_types::{Feature, GroupId, IdMap, Instant, LogIndex, NodeId, ReplicaId, ReplicaKey};
+use flotilla_types::{GroupId, IdMap, Instant, LogIndex, NodeId, ReplicaId, ReplicaKey};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
@@ -102,7 +102,7 @@ impl Outgoing {
     fn has_room_for(&self, chunk: &SnapshotRead, cx: &Context) -> bool {
         let window = cx.copy_window(cx.peers.latency_of(self.node));
         let fits = self.number > 1 && self.in_flight_bytes() + chunk.bytes.len() <= window;
-        self.in_flight.is_empty() || (fits && cx.control.allows(Feature::SnapshotWindows))
+        self.in_flight.is_empty() || fits
     }
 }
 
@@ -353,9 +353,7 @@ impl Transfers {
         } else {
             None
         };
-        let names_size = outgoing.number == 0
-            && outgoing.source.group != GroupId::CONTROL
-            && cx.control.allows(Feature::SizedCopies);
+        let names_size = outgoing.number == 0 && outgoing.source.group != GroupId::CONTROL;
         let message = PeerMessage::SnapshotChunk {
             group: outgoing.source.group,
             from: outgoing.source.replica,

@@ -66,7 +66,6 @@ impl TestShards {
 /// It has just started, and its merges have paid for nothing.
 fn leader_in_backlog() -> TestShards {
     let mut test = TestShards::leading(1, 1 << 20);
-    test.cx.control.format_level = flotilla_types::Feature::MergeBacklogs.level();
     test.pay(0, 0);
     test
 }

@@ -127,9 +127,8 @@ fn low_disk_stops_the_rows_of_a_restore_but_not_its_end() {
     assert_eq!(steps.map(is_refused), [true, false]);
 }
 
-/// Nodes of earlier releases cannot read such a report, and would show the keys to all users.
 #[test]
-fn hot_keys_are_reported_from_format_level_3() {
+fn report_names_the_hottest_key_of_a_busy_slot() {
     let mut test = TestShards::leading(1, 1 << 20);
     test.shards.measure_load(&test.cx);
     for ticket in 0..40_000 {
@@ -137,8 +136,5 @@ fn hot_keys_are_reported_from_format_level_3() {
     }
     test.at(30);
     test.shards.measure_load(&test.cx);
-    test.cx.control.format_level = 2;
-    assert!(test.shards.report(&test.cx).hot_keys.is_empty());
-    test.cx.control.format_level = 3;
     assert_eq!(test.shards.report(&test.cx).hot_keys[&SHARD.group][0].name, b"k");
 }

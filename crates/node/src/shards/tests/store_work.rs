@@ -178,7 +178,6 @@ fn rewrites_of_unknown_values_are_limited_in_number() {
 #[test]
 fn shard_that_has_shrunk_accepts_new_idempotency_keys() {
     let mut leader = Leader::new();
-    leader.test.cx.control.format_level = 6;
     leader.test.cx.config.memory.idempotency_bytes = 512 * MIB;
     let sixth = even_range(0, 6);
     let mut keys = (0..1_000).map(|number| Key::new(number.to_string()).expect("short"));
@@ -276,28 +275,16 @@ fn checkpoint_begins_earlier_by_the_advised_lead() {
 fn log_grows_only_into_space_that_writes_and_caches_do_not_need() {
     let Leader { mut test, .. } = Leader::new();
     test.cx.config.memory = crate::MemoryBudget::of(614 << 20);
-    let mut kept_mib = |level, free_mib: u64, cache_mib: u64, may_log_grow| {
-        let control = &mut test.cx.control;
-        control.format_level = level;
+    let mut kept_mib = |free_mib: u64, cache_mib: u64, may_log_grow| {
         let limit =
             flotilla_protocol::databases::Limit { bytes_max: cache_mib << 20, is_cache: true };
-        control.databases.limits.insert(flotilla_types::Space::default(), limit);
+        test.cx.control.databases.limits.insert(flotilla_types::Space::default(), limit);
         test.cx.config.may_log_grow = may_log_grow;
         test.shards.note_free_bytes(Some(free_mib << 20));
         test.shards.disk.kept_bytes_max(&test.cx) >> 20
     };
-    assert_eq!(
-        [9_000, 2_400, 1_400, 300].map(|free| kept_mib(5, free, 0, true)),
-        [460, 400, 128, 50]
-    );
-    assert_eq!(
-        [
-            kept_mib(5, 9_000, 2_000, true),
-            kept_mib(4, 9_000, 0, true),
-            kept_mib(5, 9_000, 0, false)
-        ],
-        [128; 3]
-    );
+    assert_eq!([9_000, 2_400, 1_400, 300].map(|free| kept_mib(free, 0, true)), [460, 400, 128, 50]);
+    assert_eq!([kept_mib(9_000, 2_000, true), kept_mib(9_000, 0, false)], [128; 2]);
 }
 
 #[test]

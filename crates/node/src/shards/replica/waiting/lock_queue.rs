@@ -399,7 +399,7 @@ impl WaitingRequests {
         }
         let is_try = is_try(waiting);
         let may_wait = match obstacle {
-            // This delays all gets alike, and earlier releases would take a refusal as final.
+            // This delays all gets alike, so their own requests would wait too.
             Obstacle::OldClock if is_batch_of_gets(waiting) => true,
             // Its clients then send their own requests, so that none waits for the keys of another.
             _ if is_batch(waiting) => false,

@@ -12,7 +12,7 @@ use flotilla_protocol::message::PeerMessage;
 use flotilla_protocol::transaction::{Prepare, TransactionId};
 use flotilla_state_machine::transaction::open::{BULK_KEYS_MIN, OpenTransaction};
 use flotilla_types::failure_detection::SILENCE_MAX;
-use flotilla_types::{Feature, GroupId, IdSet, Instant, Key, KeyRange, LimitFactor, NodeId, Slots};
+use flotilla_types::{GroupId, IdSet, Instant, Key, KeyRange, LimitFactor, NodeId, Slots};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -320,7 +320,7 @@ impl Locks {
                 continue;
             }
             *remind_at = now + COMMITTED_REMINDER;
-            if cx.is_removed(id.coordinator) && cx.control.allows(Feature::Fences) {
+            if cx.is_removed(id.coordinator) {
                 ask(cx.me, *id, participants);
             } else if cx.is_reachable(id.coordinator) {
                 ask(id.coordinator, *id, participants);

@@ -17,7 +17,7 @@ use crate::turn::{Context, Turn};
 use flotilla_protocol::request::{FailureReason, Request};
 use flotilla_state_machine::COSTLY_BYTES;
 use flotilla_state_machine::transaction::draft::REWRITTEN_BYTES_MAX;
-use flotilla_types::{Change, Edit, Feature, GroupId, Instant, Key, LimitFactor, Mutation};
+use flotilla_types::{Change, Edit, GroupId, Instant, Key, LimitFactor, Mutation};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 use xxhash_rust::xxh3::xxh3_64;
@@ -264,8 +264,7 @@ impl WaitingRequests {
 /// The bytes that one transaction may copy. `None` if only the state machine's own limit applies.
 pub(crate) fn rewrite_limit(cx: &Context) -> Option<u32> {
     let bytes = (cx.config.memory.rewrite_bytes_max() as u64).max(COSTLY_BYTES);
-    let applies = cx.control.allows(Feature::RewriteLimits) && bytes < REWRITTEN_BYTES_MAX;
-    applies.then_some(bytes as u32)
+    (bytes < REWRITTEN_BYTES_MAX).then_some(bytes as u32)
 }
 
 fn is_rewrite(mutation: &Mutation) -> bool {
