@@ -72,8 +72,6 @@ pub(super) enum Query {
     MigrationPage(PageRequest),
     SearchRound(ReadRequest),
     State,
-    /// The keys of database 0.
-    Count,
     Counts,
 }
 
@@ -93,15 +91,13 @@ impl Arrival {
                 | ShardRead::Sizes(_)
                 | ShardRead::Page(_)
                 | ShardRead::State(_)
-                | ShardRead::Count(_)
                 | ShardRead::Counts(_) => Arrival::Read(ReadRequest(request)),
                 ShardRead::Peek(part) => {
                     let read = ShardRead::Part { part: part.clone(), known: None };
                     Arrival::Peek(ReadRequest(Request::ReadShard(group, read.into())))
                 }
-                ShardRead::Reserve(..) | ShardRead::ReserveByAge(_) => {
-                    Arrival::Reserve(ReserveRequest(request))
-                }
+                ShardRead::Count(_) | ShardRead::Reserve(..) => Arrival::Misdirected,
+                ShardRead::ReserveByAge(_) => Arrival::Reserve(ReserveRequest(request)),
                 ShardRead::Search(_) => Arrival::Search(ReadRequest(request)),
                 ShardRead::Watch(watch) => Arrival::Watch(watch.clone()),
                 ShardRead::SaveCursor(slots, key) => {
@@ -221,10 +217,10 @@ impl ReadRequest {
             ShardRead::Sizes(after) => rows(PageJob::Sizes(after.clone())),
             ShardRead::Page(request) => Query::MigrationPage(request.clone()),
             ShardRead::State(_) => Query::State,
-            ShardRead::Count(_) => Query::Count,
             ShardRead::Counts(_) => Query::Counts,
             ShardRead::Peek(_)
             | ShardRead::Search(_)
+            | ShardRead::Count(_)
             | ShardRead::Reserve(..)
             | ShardRead::ReserveByAge(_)
             | ShardRead::Watch(_)

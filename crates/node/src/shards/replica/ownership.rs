@@ -147,7 +147,7 @@ impl Serving<'_> {
     pub(crate) fn has_slots_of(&self, request: &Request, cx: &Context) -> bool {
         let own = self.slots(cx);
         match request.shard_read() {
-            Some(ShardRead::Count(slots) | ShardRead::Counts(slots)) => own == *slots,
+            Some(ShardRead::Counts(slots)) => own == *slots,
             Some(ShardRead::Deadlines(request)) => own.covers(request.slots),
             Some(ShardRead::Search(read)) => {
                 read.scope().is_none_or(|scope| own.covers(scope.slots))

@@ -142,11 +142,8 @@ impl Serving<'_> {
             }
             Query::SearchRound(read) => self.run_search_round(waiter, read, cx, turn),
             Query::State => turn.answer(to, Reply::Shard(ShardReply::State(self.state(locks)))),
-            Query::Count | Query::Counts if self.ownership.is_recovered => {
+            Query::Counts if self.ownership.is_recovered => {
                 turn.answer(to, Reply::Shard(ShardReply::Uncounted))
-            }
-            Query::Count => {
-                turn.answer(to, Reply::Shard(ShardReply::Count(self.own_size().by_database()[0])))
             }
             Query::Counts => {
                 let counts = Box::new(self.own_size().by_database());

@@ -94,7 +94,7 @@ fn recovered_shard_does_not_count_rows_that_may_be_foreign() {
         let waiter = Waiter::new(ReplyTo::Local(ReplyId(1)), at(9).instant);
         let count = Waiting::Request(
             waiter,
-            Request::ReadShard(SHARD.group, ShardRead::Count(Slots::ALL).into()).into(),
+            Request::ReadShard(SHARD.group, ShardRead::Counts(Slots::ALL).into()).into(),
         );
         let replica = test.shards.replicas.get_mut(&SHARD.group).expect("it is here");
         replica.admit(count, &mut test.shards.scans, &test.cx, &mut test.turn);
@@ -102,7 +102,8 @@ fn recovered_shard_does_not_count_rows_that_may_be_foreign() {
     });
     assert_eq!(
         replies,
-        [ShardReply::Count(0), ShardReply::Uncounted].map(flotilla_protocol::request::Reply::Shard)
+        [ShardReply::Counts(Box::default()), ShardReply::Uncounted]
+            .map(flotilla_protocol::request::Reply::Shard)
     );
 }
 

@@ -100,7 +100,7 @@ impl LockQueue {
         let on_arrival = Place(self.clock.age_at(cx.now.instant), self.next_number);
         planted_bug!(cx, ReservationsOutOfOrder, return on_arrival);
         let Waiting::Request(_, request) = waiting else { return on_arrival };
-        let Some(Reserve { age, .. }) = aged_reservation(request) else { return on_arrival };
+        let Some(Reserve { age, .. }) = reservation_of(request) else { return on_arrival };
         self.clock.observe(*age, cx.now.instant);
         Place(*age, self.next_number)
     }
@@ -158,7 +158,7 @@ fn range_of(waiting: &Waiting) -> Option<Span> {
             Some(Span { spaces: range.space.into(), bounds: vec![range.clone()] })
         }
         Waiting::Request(_, request) => match request.shard_read()? {
-            ShardRead::Count(_) | ShardRead::Counts(_) => {
+            ShardRead::Counts(_) => {
                 Some(Span { spaces: Spaces::Databases, bounds: vec![KeyRange::default()] })
             }
             ShardRead::Search(read) => {
@@ -184,14 +184,13 @@ fn is_read_of_client(waiting: &Waiting) -> bool {
     }
 }
 
-fn aged_reservation(request: &Request) -> Option<&Reserve> {
+fn reservation_of(request: &Request) -> Option<&Reserve> {
     if let ShardRead::ReserveByAge(reserve) = request.shard_read()? { Some(reserve) } else { None }
 }
 
-/// An attempt that prepares in all shards at once must not wait for undecided work.
-fn is_try(waiting: &Waiting) -> bool {
-    let Waiting::Request(_, request) = waiting else { return false };
-    request.prepare().is_some_and(|prepare| !prepare.may_wait)
+/// An attempt prepares in all shards at once, so it must not wait for undecided work.
+fn is_prepare(waiting: &Waiting) -> bool {
+    matches!(waiting, Waiting::Request(_, request) if request.prepare().is_some())
 }
 
 fn is_batch_of_gets(waiting: &Waiting) -> bool {
@@ -322,7 +321,7 @@ impl WaitingRequests {
         if shard.released_by(request).is_some() {
             return shard.hold.begin_release(now);
         }
-        planted_bug!(cx, UnorderedWaits, return time);
+        // A prepare may have locks in other shards, whose leaders abort it if it takes too long.
         let lowest = request.prepare().and_then(|prepare| prepare.participants.first());
         let has_locks = lowest.is_some_and(|group| *group != shard.key.group);
         if has_locks { time.min(WAIT_WITH_LOCKS_MAX) } else { time }
@@ -397,20 +396,22 @@ impl WaitingRequests {
         {
             return Verdict::Run;
         }
-        let is_try = is_try(waiting);
+        let is_prepare = is_prepare(waiting);
         let may_wait = match obstacle {
             // This delays all gets alike, so their own requests would wait too.
             Obstacle::OldClock if is_batch_of_gets(waiting) => true,
             // Its clients then send their own requests, so that none waits for the keys of another.
             _ if is_batch(waiting) => false,
             // Its locks in higher shards could block the transactions that a release waits for.
-            Obstacle::Hold if is_try => {
+            Obstacle::Hold if is_prepare => {
                 return Verdict::Refuse(Obstacle::Queue.failure(shard.delay(cx)));
             }
             Obstacle::UnknownLocks | Obstacle::Hold | Obstacle::CatchUp => true,
             Obstacle::OldClock | Obstacle::Limit(..) | Obstacle::IndexLag => true,
-            Obstacle::Holder(holder) => holder.stuck_on.is_none() && (holder.is_decided || !is_try),
-            Obstacle::Queue => !is_try,
+            Obstacle::Holder(holder) => {
+                holder.stuck_on.is_none() && (holder.is_decided || !is_prepare)
+            }
+            Obstacle::Queue => !is_prepare,
             Obstacle::FullQuota(_) => false,
         };
         if may_wait && cx.now.instant < *until {
@@ -535,7 +536,7 @@ impl WaitingRequests {
 
     fn holder_for(&self, request: &Request, key: &Key) -> Option<&Holder> {
         let goes_to_log =
-            request.is_write() || aged_reservation(request).is_some_and(|one| !one.needs_rows);
+            request.is_write() || reservation_of(request).is_some_and(|one| !one.needs_rows);
         if goes_to_log { self.locks.holder_for_write(key) } else { self.locks.holder(key) }
     }
 
@@ -548,7 +549,7 @@ impl WaitingRequests {
     ) -> Option<Conflict> {
         let blocks_keys = request.prepare().is_some() || request.is_reservation();
         let displaces =
-            |id| aged_reservation(request).is_some() && place.0 <= self.reservations.age_of(id);
+            |id| reservation_of(request).is_some() && place.0 <= self.reservations.age_of(id);
         let must_queue = || match self.reservations.holder(key) {
             Some(id) if !displaces(id) => holds != Some(id) && (blocks_keys || request.is_write()),
             _ => blocks_keys && holds.is_none() && self.queue.has(key, place),

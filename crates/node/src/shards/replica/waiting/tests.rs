@@ -46,8 +46,7 @@ impl LoneLeader {
     }
 
     fn reserve(&mut self, name: &str) {
-        let read = ShardRead::Reserve(RESERVATION, part(name));
-        self.admit(Request::ReadShard(SHARD.group, Arc::new(read)));
+        self.admit(reserve(name));
     }
 
     fn lock(&mut self, name: &str) {
@@ -55,7 +54,7 @@ impl LoneLeader {
             id: TRANSACTION,
             participants: vec![SHARD.group],
             part: part(name),
-            may_wait: true,
+            may_wait: false,
         };
         self.replica.waiting.locks.note_prepared(&prepare, None, self.cx.now.instant);
     }
@@ -87,6 +86,11 @@ fn put(name: &str) -> Request {
     Request::Write(Mutation::put(key(name), "v"))
 }
 
+fn reserve(name: &str) -> Request {
+    let reserve = Reserve { id: RESERVATION, age: Age(1), needs_rows: true, part: part(name) };
+    Request::ReadShard(SHARD.group, ShardRead::ReserveByAge(reserve).into())
+}
+
 /// It fills the lane of costly rewrites.
 fn large_rewrite(name: &str) -> Request {
     let edit =
@@ -116,11 +120,14 @@ fn prepare_passes_a_decision_and_a_get_waits_for_one_holder() {
     let mut leader = LoneLeader::new();
     leader.lock("a");
     let id = TransactionId { number: 2, ..TRANSACTION };
-    let next = Prepare { id, participants: vec![SHARD.group], part: part("a"), may_wait: true };
+    let next = Prepare { id, participants: vec![SHARD.group], part: part("a"), may_wait: false };
     let step = |step| Request::WriteShard(SHARD.group, Arc::new(step));
     leader.admit(step(ShardWrite::Prepare(next.clone())));
-    assert_eq!(leader.admitted(), []);
+    let replies = &leader.turn.effects.replies[..];
+    let [(_, Reply::Failed(failure))] = replies else { panic!("{replies:?}") };
+    assert_eq!(failure.reason, FailureReason::Locked);
     leader.admit(step(ShardWrite::Resolve(TRANSACTION, Some(Decision::Abort))));
+    leader.admit(step(ShardWrite::Prepare(next.clone())));
     assert_eq!(leader.admitted(), [key("a")]);
     assert_eq!(leader.replica.refusable_requests().count(), 0);
     leader.admit(Request::Get { key: key("a") });
@@ -196,7 +203,7 @@ fn large_prepared_transaction_refuses_only_other_large_ones() {
             id: TransactionId { number, ..TRANSACTION },
             participants: vec![SHARD.group],
             part: Part { transaction: Transaction::of(vec![put]), ..Part::default() },
-            may_wait: true,
+            may_wait: false,
         }
     };
     let large = prepare(2, "b", 2 << 20);
@@ -217,7 +224,7 @@ fn large_prepared_transaction_refuses_only_other_large_ones() {
 fn second_of_takeover(before_apply: impl FnOnce(&mut LoneLeader, &Prepare)) -> Option<u64> {
     let mut leader = LoneLeader::new();
     let id = TransactionId { coordinator: NodeId(2), ..TRANSACTION };
-    let prepare = Prepare { id, participants: vec![SHARD.group], part: part("a"), may_wait: true };
+    let prepare = Prepare { id, participants: vec![SHARD.group], part: part("a"), may_wait: false };
     leader.cx.now = at(5);
     before_apply(&mut leader, &prepare);
     leader.replica.waiting.locks.note_prepared(&prepare, None, at(5).instant);
@@ -249,7 +256,7 @@ fn read_of_a_locked_key_waits_for_a_long_election_in_another_participant() {
     let record = test.cx.control.groups[&SHARD.group].clone();
     test.cx.control.groups.insert(leaderless, record);
     let participants = vec![SHARD.group, leaderless];
-    let prepare = Prepare { id: TRANSACTION, participants, part: part("a"), may_wait: true };
+    let prepare = Prepare { id: TRANSACTION, participants, part: part("a"), may_wait: false };
     test.shard().waiting.locks.note_prepared(&prepare, None, Instant::ZERO);
     let is_refused_at = |second| {
         test.hear_peers_at(second);
@@ -321,8 +328,7 @@ fn waiting_reservation_ends_with_its_node() {
     leader.cx.peers.handle_link_up(NodeId(2), Instant::ZERO);
     leader.lock("a");
     let waiter = Waiter::new(ReplyTo::Peer { node: NodeId(2), id: 1 }, at(10).instant);
-    let request =
-        Request::ReadShard(SHARD.group, ShardRead::Reserve(RESERVATION, part("a")).into());
+    let request = reserve("a");
     let LoneLeader { replica, cx, turn } = &mut leader;
     replica.admit(Waiting::Request(waiter, request.into()), &mut ScanParts::default(), cx, turn);
     assert_eq!(leader.replica.waiting.lock_waiters(), 1);
