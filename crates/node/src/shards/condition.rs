@@ -11,11 +11,11 @@ use flotilla_types::{GroupId, Instant};
 impl Shards {
     /// Whether the disk has no space for writes.
     pub(crate) fn has_full_disk(&self) -> bool {
-        self.disk.is_full()
+        self.store.disk.is_full()
     }
 
     pub(crate) fn has_damaged_table(&self) -> bool {
-        self.disk.has_damaged_table()
+        self.store.disk.has_damaged_table()
     }
 
     /// The number of the oldest log job that is not synced.
@@ -29,7 +29,7 @@ impl Shards {
         if self.merges_awaited_for(cx.now.instant) >= Some(MergePayments::STALL_TIME) {
             return Some(u64::MAX);
         }
-        let awaits_checkpoint = self.usage.is_full() && self.checkpoints.is_running();
+        let awaits_checkpoint = self.usage.is_full() && self.store.checkpoints.is_running();
         (self.apply.unapplied_bytes() > 0 || awaits_checkpoint).then_some(self.apply.jobs_done())
     }
 
@@ -71,16 +71,14 @@ impl Shards {
         self.outages.is_reported(group)
     }
 
-    /// Without compactions, checkpoints fail in the end. The log then keeps all entries, also in
-    /// memory.
     pub(crate) fn is_store_stuck(&self, cx: &Context) -> bool {
-        self.disk.has_damaged_table() && self.checkpoints.is_overdue(cx.now.instant)
+        self.store.is_stuck(cx)
     }
 
     pub(crate) fn has_merge_backlog(&self, cx: &Context) -> bool {
         let awaited_for = self.merges_awaited_for(cx.now.instant);
         let holds_entries = awaited_for.is_some_and(|time| time < MergePayments::STALL_TIME);
-        holds_entries || self.checkpoints.waits_for_merges()
+        holds_entries || self.store.checkpoints.waits_for_merges()
     }
 
     /// Whether a damaged replica, or the rows of one, waits for its replacement.

@@ -25,12 +25,12 @@ impl Shards {
                 for applied in groups {
                     self.handle_applied(applied, cx, turn);
                 }
-                self.checkpoints.begin_if_full(&self.disk, cx, turn);
+                self.store.checkpoints.begin_if_full(&self.store.disk, cx, turn);
                 self.use_room(cx, turn);
             }
             StoreEvent::Persisted(indexes) => {
                 self.handle_persisted(&indexes, cx);
-                self.checkpoints.begin_if_full(&self.disk, cx, turn);
+                self.store.checkpoints.begin_if_full(&self.store.disk, cx, turn);
                 self.use_room(cx, turn);
             }
             StoreEvent::SnapshotChunk { transfer, chunk } => self.transfers.handle_read(
@@ -88,10 +88,7 @@ impl Shards {
                 self.handle_shard_viewed(to, *view, until, turn)
             }
             StoreEvent::SearchRowsRead(rows) => turn.stats.search_rows_read += rows,
-            StoreEvent::SweepUnfinished => {
-                self.is_sweep_due = true;
-                self.checkpoints.note_swept();
-            }
+            StoreEvent::SweepUnfinished => self.store.note_unfinished_sweep(),
             StoreEvent::ViewReady(read) => turn.effects.scans.push(RangeJob::View(read)),
             StoreEvent::PageViewed { to, read } => {
                 turn.effects.scans.push(RangeJob::Page(to, read))
@@ -100,10 +97,10 @@ impl Shards {
             StoreEvent::Damaged { replica, detail } => {
                 self.repairs.handle_damaged_rows(replica, &detail, &mut self.replicas, cx, turn)
             }
-            StoreEvent::CheckpointBegun => self.checkpoints.begin(cx.now.instant),
-            StoreEvent::Advice(advice) => self.checkpoints.handle_advice(advice),
+            StoreEvent::CheckpointBegun => self.store.checkpoints.begin(cx.now.instant),
+            StoreEvent::Advice(advice) => self.store.checkpoints.handle_advice(advice),
             StoreEvent::Merged(payments) => self.handle_payments(payments, cx, turn),
-            StoreEvent::TableDamaged => self.disk.note_damaged_table(),
+            StoreEvent::TableDamaged => self.store.disk.note_damaged_table(),
             StoreEvent::Failed { detail, disk_full: true } => {
                 let advice = "free some space and start again; no acknowledged write is lost";
                 turn.effects.fatal =
@@ -178,11 +175,11 @@ impl Shards {
     }
 
     pub(crate) fn handle_log_disk_full(&mut self, turn: &mut Turn) {
-        self.disk.handle_log_full(turn);
+        self.store.disk.handle_log_full(turn);
     }
 
     pub(crate) fn handle_disk_room(&mut self, is_low: bool, turn: &mut Turn) {
-        self.disk.handle_room(is_low, turn);
+        self.store.disk.handle_room(is_low, turn);
         if is_low {
             for replica in self.replicas.values_mut().filter(|one| !one.receiver.is_installing()) {
                 purge::purge(replica, replica.group.last_evicted(), &mut self.log);
@@ -191,11 +188,11 @@ impl Shards {
     }
 
     pub(crate) fn note_free_bytes(&mut self, bytes: Option<u64>) {
-        self.disk.note_free_bytes(bytes);
+        self.store.disk.note_free_bytes(bytes);
     }
 
     pub(crate) fn handle_disk_reserve(&mut self, is_spent: bool) {
-        self.disk.handle_reserve(is_spent);
+        self.store.disk.handle_reserve(is_spent);
     }
 
     pub(crate) fn handle_disk_pace(&mut self, is_limit: bool) {
@@ -275,12 +272,12 @@ impl Shards {
     }
 
     pub(super) fn handle_persisted(&mut self, indexes: &IdMap<ReplicaKey, LogIndex>, cx: &Context) {
-        self.checkpoints.finish();
+        self.store.checkpoints.finish();
         self.first_growth.note_checkpoint(indexes);
         for replica in self.replicas.values_mut() {
             replica.note_checkpoint_for_searches();
         }
-        let kept_bytes_max = self.disk.kept_bytes_max(cx);
+        let kept_bytes_max = self.store.disk.kept_bytes_max(cx);
         let kept_bytes = purge::purge_entries(
             indexes,
             kept_bytes_max,
@@ -289,7 +286,7 @@ impl Shards {
             &self.transfers,
             cx,
         );
-        self.checkpoints.note_kept(kept_bytes);
+        self.store.checkpoints.note_kept(kept_bytes);
         self.usage.count(&self.replicas, cx);
     }
 }

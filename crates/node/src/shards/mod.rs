@@ -73,10 +73,9 @@ use repair::unsure::UnsureReplicas;
 use replica::table::Replicas;
 use replication::apply_queue::ApplyQueue;
 use replication::catch_up;
-use replication::checkpoints::Checkpoints;
-use replication::disk::Disk;
 use replication::fast_followers::FastFollowers;
 use replication::log_queue::LogQueue;
+use replication::store_state::StoreState;
 use replication::write_batch::WriteBatch;
 use requests::cursors::Cursors;
 use requests::lag;
@@ -113,11 +112,9 @@ pub(crate) struct Shards {
     hand_overs: HandOvers,
     outages: Outages,
     ticks: usize,
-    disk: Disk,
+    store: StoreState,
     usage: Usage,
     merges: MergeCredit,
-    checkpoints: Checkpoints,
-    is_sweep_due: bool,
     readiness: Readiness,
 }
 
@@ -191,7 +188,7 @@ impl Shards {
         self.tick_indexes(cx, turn);
         self.scrubs.step(&self.apply, cx, turn);
         self.transfers.pace(cx, turn);
-        let kept_bytes_max = self.disk.kept_bytes_max(cx);
+        let kept_bytes_max = self.store.disk.kept_bytes_max(cx);
         catch_up::pace_writes(
             &mut self.replicas,
             &self.transfers,
@@ -200,11 +197,10 @@ impl Shards {
             cx,
             turn,
         );
-        if self.is_sweep_due && self.merges.admit_sweep() {
-            self.is_sweep_due = false;
-            turn.effects.store.push(StoreJob::Sweep);
+        if self.store.is_sweep_due() && self.merges.admit_sweep() {
+            self.store.continue_sweep(turn);
         }
-        self.checkpoints.begin_if_due(&self.disk, cx, turn);
+        self.store.checkpoints.begin_if_due(&self.store.disk, cx, turn);
     }
 
     /// Moves the groups towards their desired state. `confirmed` is when the control group's leader
@@ -225,7 +221,7 @@ impl Shards {
                 cx,
             );
         }
-        self.scrubs.begin_and_end(&mut self.replicas, &self.apply, &self.disk, cx, turn);
+        self.scrubs.begin_and_end(&mut self.replicas, &self.apply, &self.store.disk, cx, turn);
         self.ask_about_orphans(cx, turn);
         self.begin_recoveries(cx, turn);
         self.create_founders(cx, turn);

@@ -105,7 +105,7 @@ impl Shards {
             lagging: lagging_replicas(replica, cx),
             sending: self.transfers.sending(replica.key().group, cx.now.instant),
             is_restoring: replica.is_restoring(),
-            slots: self.migrations.slot_report(replica, &self.disk, cx),
+            slots: self.migrations.slot_report(replica, &self.store.disk, cx),
         }
     }
 
@@ -128,7 +128,7 @@ impl Shards {
                     ScrubReport::default()
                 },
                 lagging: Vec::new(),
-                slots: self.migrations.slot_report(replica, &self.disk, cx),
+                slots: self.migrations.slot_report(replica, &self.store.disk, cx),
                 is_restoring: replica.is_restoring(),
                 sending: self.transfers.sending(replica.key().group, cx.now.instant),
             };

@@ -7,8 +7,8 @@ use super::repair::recovery::{Recoveries, Succession};
 use super::repair::scrub::Scrubs;
 use super::replica::Replica;
 use super::replication::apply_queue::ApplyQueue;
-use super::replication::checkpoints::Checkpoints;
 use super::replication::log_queue::LogQueue;
+use super::replication::store_state::StoreState;
 use super::requests::reads::Reads;
 use super::requests::scan::ScanParts;
 use super::snapshot::sender::Transfers;
@@ -50,13 +50,11 @@ impl Shards {
             hand_overs: HandOvers::default(),
             outages: Outages::default(),
             ticks: 0,
-            disk: Default::default(),
+            store: StoreState::new(cx.now.instant),
             usage: Default::default(),
             merges: Default::default(),
             fast_followers: Default::default(),
             write_batch: Default::default(),
-            checkpoints: Checkpoints::new(cx.now.instant),
-            is_sweep_due: false,
             readiness: Readiness::at_start(!recovered.replicas.is_empty(), cx),
             rng,
         }
@@ -218,7 +216,7 @@ impl Shards {
         // restarts would grow without limit.
         let unpurged = entries.iter().take_while(|entry| entry.index <= state.applied.0);
         let bytes = unpurged.map(|entry| entry.data.len() + ENTRY_OVERHEAD).sum();
-        self.checkpoints.note_applied(bytes);
+        self.store.checkpoints.note_applied(bytes);
         let config = GroupConfig { replica: key.replica, ..cx.config.group.clone() };
         let restored = Restored {
             hard_state,

@@ -65,7 +65,7 @@ impl Shards {
     /// room of another one.
     fn entry_bytes_max(&self, cx: &Context) -> usize {
         let memory = &cx.config.memory;
-        let reserve = if self.disk.is_low() { memory.checkpoint_bytes } else { 0 };
+        let reserve = if self.store.disk.is_low() { memory.checkpoint_bytes } else { 0 };
         memory.entry_bytes().saturating_add(reserve)
     }
 
@@ -84,7 +84,7 @@ impl Shards {
         {
             return false;
         }
-        let expects_checkpoint = self.checkpoints.is_expected(unapplied_bytes, cx);
+        let expects_checkpoint = self.store.checkpoints.is_expected(unapplied_bytes, cx);
         self.usage.entry_bytes < self.entry_bytes_max(cx) || !expects_checkpoint
     }
 
@@ -133,7 +133,7 @@ impl Shards {
         }
         // If one value fills the queues, most appends would be dropped and sent twice.
         let extra_bytes = if bytes > memory.unsynced_bytes / 2 { 2 * bytes } else { 0 };
-        if !self.has_room_with(extra_bytes, cx) || self.is_store_stuck(cx) {
+        if !self.has_room_with(extra_bytes, cx) || self.store.is_stuck(cx) {
             return false;
         }
         // A new leader serves no reads until its first, empty entry is committed.

@@ -152,7 +152,7 @@ impl Shards {
     /// Gives the shards their fences, and counts those that were stored without a tally, one at a
     /// time.
     pub(super) fn complete_tallies(&mut self, cx: &Context, turn: &mut Turn) {
-        if self.is_store_stuck(cx) {
+        if self.store.is_stuck(cx) {
             return;
         }
         let databases = &mut self.databases;
@@ -227,7 +227,7 @@ impl Shards {
         if cx.control.databases.limits.is_empty() {
             return;
         }
-        let is_stuck = self.is_store_stuck(cx);
+        let is_stuck = self.store.is_stuck(cx);
         let Some(replica) = self.replicas.get_mut(&group) else { return };
         let mut limiters = std::mem::take(&mut replica.limiters);
         let mut has_room = false;

@@ -161,8 +161,8 @@ impl Shards {
         turn: &mut Turn,
     ) {
         let now = cx.now.instant;
-        let disk = &self.disk;
-        let is_stopped = self.is_store_stuck(cx) || disk.is_log_full() || disk.is_reserve_spent();
+        let disk = &self.store.disk;
+        let is_stopped = self.store.is_stuck(cx) || disk.is_log_full() || disk.is_reserve_spent();
         let mut due = Vec::new();
         for (&group, replica) in self.replicas.iter_mut() {
             let has_work = replica.has_index_work(&is_due) && !self.indexing.is_running(group);
@@ -179,7 +179,7 @@ impl Shards {
         {
             let replica = &self.replicas[&group];
             let work = match &replica.ownership().phase {
-                _ if self.disk.is_low() => Work::OnlyRemovals,
+                _ if self.store.disk.is_low() => Work::OnlyRemovals,
                 Phase::Receiving(_, copied) if copied.listed != Listed::All => Work::AwaitPages,
                 _ => Work::All,
             };

@@ -30,15 +30,15 @@ impl Shards {
         let is_alone = control.is_leader() && control.group.membership().members().len() == 1;
         let grows = cx.control.groups[&GroupId::CONTROL].desired().any(|one| one.node != cx.me);
         // Such a node may be unable to write a checkpoint, and needs the others to save its data.
-        let is_failing = self.disk.is_full() || self.disk.has_damaged_table();
+        let is_failing = self.store.disk.is_full() || self.store.disk.has_damaged_table();
         if !is_alone || !grows || is_failing {
             self.first_growth.planned = None;
             return true;
         }
         let planned = *self.first_growth.planned.get_or_insert(control.applied().index());
         let is_stored = self.first_growth.stored >= planned;
-        if !is_stored && !self.checkpoints.is_running() {
-            self.checkpoints.begin(cx.now.instant);
+        if !is_stored && !self.store.checkpoints.is_running() {
+            self.store.checkpoints.begin(cx.now.instant);
             turn.effects.store.push(StoreJob::Persist);
         }
         is_stored

@@ -8,4 +8,5 @@ pub(crate) mod fast_followers;
 pub(crate) mod log_queue;
 pub(crate) mod log_reads;
 pub(crate) mod raft;
+pub(crate) mod store_state;
 pub(crate) mod write_batch;

@@ -102,7 +102,7 @@ impl Shards {
     }
 
     pub(crate) fn handle_log_synced(&mut self, job: u64, cx: &Context, turn: &mut Turn) {
-        self.disk.note_log_synced();
+        self.store.disk.note_log_synced();
         if !self.write_batch.is_awaited() {
             self.write_batch.release(&mut self.replicas);
         }

@@ -100,7 +100,7 @@ impl Shards {
             replica.read_clock(node_time, cx);
         }
         let has_room = self.has_room(cx);
-        let step_ms = if self.is_store_stuck(cx) { STUCK_CLOCK_STEP_MS } else { CLOCK_STEP_MS };
+        let step_ms = if self.store.is_stuck(cx) { STUCK_CLOCK_STEP_MS } else { CLOCK_STEP_MS };
         self.replicas.update_each(|replica| {
             if !replica.may_expire_keys(cx) {
                 return false;

@@ -283,17 +283,17 @@ impl Shards {
                           clocks";
             return Some(Failure::not_applied(FailureReason::NoQuorum, detail));
         }
-        if self.is_store_stuck(cx) {
+        if self.store.is_stuck(cx) {
             let detail = "the store of the shard's leader is damaged and accepts no writes: see \
                           `flotilla cluster status`";
             return Some(Failure::not_applied(FailureReason::Damaged, detail));
         }
         let lacks_room = if relief == Relief::Removal {
-            self.disk.is_reserve_spent()
+            self.store.disk.is_reserve_spent()
         } else {
-            self.disk.is_low()
+            self.store.disk.is_low()
         };
-        if self.disk.is_log_full() || (lacks_room && request.needs_room()) {
+        if self.store.disk.is_log_full() || (lacks_room && request.needs_room()) {
             return Some(Failure::not_applied(FailureReason::DiskFull, DISK_FULL));
         }
         if request.prepare().is_some() && self.merges.refuses_prepare(replica, cx.now.instant) {

@@ -149,8 +149,8 @@ impl Shards {
         let has_new_locks = !applied.transactions.is_empty() || replica.applied().term() != term;
         let bytes = replica.end_apply(index);
         self.apply.release(bytes);
-        self.checkpoints.note_applied(bytes);
-        self.checkpoints.note_result(&applied, replica.applied().bytes());
+        self.store.checkpoints.note_applied(bytes);
+        self.store.checkpoints.note_result(&applied, replica.applied().bytes());
         self.merges.charge_rows(replica, &applied);
         let proposed_bytes = replica.clients.proposed_bytes();
         let was_restoring = replica.is_restoring();

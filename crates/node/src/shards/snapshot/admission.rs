@@ -101,7 +101,7 @@ impl Shards {
             }
             Verdict::WaitForSpace { .. } => {}
         }
-        self.checkpoints.note_space_awaited();
+        self.store.checkpoints.note_space_awaited();
         chunk.refuse(group, turn);
     }
 
@@ -114,8 +114,9 @@ impl Shards {
 
     fn store_chunk(&mut self, key: ReplicaKey, chunk: Chunk, cx: &Context, turn: &mut Turn) {
         let group = key.group;
-        let is_stuck = self.is_store_stuck(cx);
-        let is_disk_reserved = self.disk.is_low() && !self.may_end_puts(&self.replicas[&group], cx);
+        let is_stuck = self.store.is_stuck(cx);
+        let is_disk_reserved =
+            self.store.disk.is_low() && !self.may_end_puts(&self.replicas[&group], cx);
         let Some(replica) = self.replicas.find_mut(key) else { return };
         if group != GroupId::CONTROL && (is_stuck || is_disk_reserved) {
             if is_disk_reserved {
@@ -130,7 +131,7 @@ impl Shards {
             let refusal = PeerMessage::SnapshotTaken { group, transfer, number, accepted: false };
             return turn.send(from, refusal);
         }
-        self.checkpoints.note_applied(chunk_bytes);
+        self.store.checkpoints.note_applied(chunk_bytes);
     }
 
     /// The end of the disk is for the log and for deletes. A replica that lags may need a snapshot
@@ -169,7 +170,7 @@ impl Shards {
             }
             // The planner has canceled the move, so no further offer measures the disk.
             let enough_bytes = free_bytes.saturating_add(copy.missing_bytes);
-            copy.old_rows.is_none() && self.disk.free_bytes() < Some(enough_bytes)
+            copy.old_rows.is_none() && self.store.disk.free_bytes() < Some(enough_bytes)
         };
         self.copies.waiting(cx.now.instant).filter(is_current).map(|(copy, _)| copy).collect()
     }

@@ -25,7 +25,7 @@ fn full_leader() -> TestShards {
     test.shard().group.on_applied(LogIndex(3));
     test.shards.apply.release(test.shards.apply.unapplied_bytes());
     test.cx.config.memory = MemoryBudget::of(4 << 20);
-    test.shards.checkpoints.begin(Instant::ZERO);
+    test.shards.store.checkpoints.begin(Instant::ZERO);
     test.shards.usage.count(&test.shards.replicas, &test.cx);
     test
 }

@@ -475,7 +475,7 @@ fn transactions_end_in_a_shard_that_refuses_writes() {
 fn writes_are_refused_while_a_damaged_store_makes_no_checkpoint() {
     let mut test = TestShards::leading(1, 1 << 20);
     test.shards.handle_store(crate::StoreEvent::TableDamaged, &test.cx, &mut test.turn);
-    test.shards.checkpoints.begin(Instant::ZERO);
+    test.shards.store.checkpoints.begin(Instant::ZERO);
     for (seconds, is_refused) in [(0, false), (11, true)] {
         test.at(seconds).serve(
             seconds,
@@ -496,7 +496,7 @@ fn new_replica_does_not_take_the_reserve_of_the_disk() {
     let mut test = TestShards::empty(false);
     test.record().voters = vec![Member { replica: ReplicaId(2), node: NodeId(1) }];
     for (number, is_low) in [(0, false), (1, true), (0, true)] {
-        test.shards.disk.handle_room(is_low, &mut test.turn);
+        test.shards.store.disk.handle_room(is_low, &mut test.turn);
         let group = SHARD.group;
         let from = ReplicaId(3);
         let to = ReplicaId(2);
@@ -518,8 +518,8 @@ fn new_replica_does_not_take_the_reserve_of_the_disk() {
 #[test]
 fn stuck_store_takes_no_snapshot() {
     let mut test = TestShards::following(NodeConfig::default(), 1);
-    test.shards.disk.note_damaged_table();
-    test.shards.checkpoints.begin(Instant::ZERO);
+    test.shards.store.disk.note_damaged_table();
+    test.shards.store.checkpoints.begin(Instant::ZERO);
     let group = SHARD.group;
     let from = ReplicaId(2);
     let to = SHARD.replica;

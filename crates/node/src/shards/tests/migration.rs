@@ -111,7 +111,7 @@ fn recovered_shard_does_not_count_rows_that_may_be_foreign() {
 fn low_disk_stops_the_rows_of_a_restore_but_not_its_end() {
     let mut test = TestShards::leading(1, 1 << 20);
     let expected = RestoreState { backup: 1, began: Default::default(), block: 0, point: None };
-    test.shards.disk.handle_room(true, &mut test.turn);
+    test.shards.store.disk.handle_room(true, &mut test.turn);
     let is_refused = |step| {
         test.serve(
             1,

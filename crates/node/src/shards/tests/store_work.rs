@@ -63,7 +63,11 @@ impl Leader {
     /// Whether a checkpoint begins at this time. It ends at once.
     fn checkpoints_at(&mut self, seconds: u64) -> bool {
         let test = self.test.at(seconds);
-        test.shards.checkpoints.begin_if_due(&test.shards.disk, &test.cx, &mut test.turn);
+        test.shards.store.checkpoints.begin_if_due(
+            &test.shards.store.disk,
+            &test.cx,
+            &mut test.turn,
+        );
         let has_begun = test.flush().store.iter().any(|job| matches!(job, StoreJob::Persist));
         self.handle(StoreEvent::Persisted(IdMap::new()));
         has_begun
@@ -251,12 +255,12 @@ fn waiting_rewrites_are_limited_in_size() {
 fn entries_in_a_checkpoint_of_the_store_do_not_count_for_the_next_one() {
     let mut leader = Leader::new();
     let bytes = leader.test.cx.config.memory.checkpoint_bytes;
-    leader.test.shards.checkpoints.note_applied(bytes / 2);
+    leader.test.shards.store.checkpoints.note_applied(bytes / 2);
     leader.handle(StoreEvent::CheckpointBegun);
-    leader.test.shards.checkpoints.note_applied(bytes - 1);
+    leader.test.shards.store.checkpoints.note_applied(bytes - 1);
     leader.handle(StoreEvent::Persisted(IdMap::new()));
     assert!(!leader.checkpoints_at(1));
-    leader.test.shards.checkpoints.note_applied(1);
+    leader.test.shards.store.checkpoints.note_applied(1);
     assert!(leader.checkpoints_at(1));
 }
 
@@ -264,7 +268,7 @@ fn entries_in_a_checkpoint_of_the_store_do_not_count_for_the_next_one() {
 fn checkpoint_begins_earlier_by_the_advised_lead() {
     let mut leader = Leader::new();
     let bytes = leader.test.cx.config.memory.checkpoint_bytes;
-    leader.test.shards.checkpoints.note_applied(bytes - 10_000);
+    leader.test.shards.store.checkpoints.note_applied(bytes - 10_000);
     assert!(!leader.checkpoints_at(1));
     leader
         .handle(StoreEvent::Advice(CheckpointAdvice { lead_bytes: 10_000, ..Default::default() }));
@@ -281,7 +285,7 @@ fn log_grows_only_into_space_that_writes_and_caches_do_not_need() {
         test.cx.control.databases.limits.insert(flotilla_types::Space::default(), limit);
         test.cx.config.may_log_grow = may_log_grow;
         test.shards.note_free_bytes(Some(free_mib << 20));
-        test.shards.disk.kept_bytes_max(&test.cx) >> 20
+        test.shards.store.disk.kept_bytes_max(&test.cx) >> 20
     };
     assert_eq!([9_000, 2_400, 1_400, 300].map(|free| kept_mib(free, 0, true)), [460, 400, 128, 50]);
     assert_eq!([kept_mib(9_000, 2_000, true), kept_mib(9_000, 0, false)], [128; 2]);
@@ -291,6 +295,6 @@ fn log_grows_only_into_space_that_writes_and_caches_do_not_need() {
 fn idle_node_purges_its_long_log_when_the_spare_space_is_taken() {
     let mut leader = Leader::new();
     assert!(!leader.checkpoints_at(100));
-    leader.test.shards.checkpoints.note_kept(1 << 30);
+    leader.test.shards.store.checkpoints.note_kept(1 << 30);
     assert!(leader.checkpoints_at(100) && !leader.checkpoints_at(200));
 }
