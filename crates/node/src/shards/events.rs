@@ -2,6 +2,7 @@
 
 use super::Shards;
 use crate::shards::budget::purge;
+use crate::shards::databases::room::DiskUse;
 use crate::shards::repair::scrub::{ScrubAnswer, StepResult};
 use crate::shards::repair::{divergence, scrub, unsure};
 use crate::shards::requests::lag;
@@ -11,10 +12,11 @@ use crate::turn::effect::{RangeJob, ReplyTo};
 use crate::turn::event::StoreEvent;
 use crate::turn::{Context, Turn};
 use flotilla_consensus::{ReadConfirm, ReadConfirmed, Standing};
+use flotilla_protocol::databases::{Allowances, WaitCause};
 use flotilla_protocol::message::{LeaderCommits, PeerMessage, StandingQuestion};
 use flotilla_protocol::request::Reply;
 use flotilla_state_machine::Scanned;
-use flotilla_types::{GroupId, IdMap, LogIndex, NodeId, ReplicaId, ReplicaKey, Term};
+use flotilla_types::{GroupId, IdMap, LogIndex, NodeId, ReplicaId, ReplicaKey, Space, Term};
 
 impl Shards {
     /// Handles the result of a job of the apply thread.
@@ -225,6 +227,35 @@ impl Shards {
     ) {
         let Shards { migrations, replicas, transfers, .. } = self;
         migrations.handle_reply(task, reply, replicas, transfers, cx, turn);
+    }
+
+    pub(crate) fn has_database_task(&self, task: u64) -> bool {
+        self.databases.has_task(task)
+    }
+
+    pub(crate) fn handle_database_reply(
+        &mut self,
+        task: u64,
+        reply: Reply,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
+        let Shards { databases, replicas, scans, store, .. } = self;
+        if let Some(group) = databases.handle_reply(task, reply, replicas, cx, turn) {
+            databases.enforce_limits(group, replicas, scans, store, cx, turn);
+        }
+    }
+
+    pub(crate) fn note_disk_use(&mut self, disk: Option<DiskUse>) {
+        self.databases.note_disk_use(disk);
+    }
+
+    pub(crate) fn handle_allowances(&mut self, allowances: Allowances, cx: &Context) {
+        self.databases.handle_allowances(allowances, cx);
+    }
+
+    pub(crate) fn note_waiting_writers(&mut self, cache: Space, cause: WaitCause, cx: &Context) {
+        self.databases.note_waiting_writers(cache, cause, cx);
     }
 
     pub(crate) fn handle_digest(

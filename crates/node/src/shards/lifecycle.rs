@@ -3,6 +3,7 @@
 //! A removed replica leaves a tombstone, so that it never votes again.
 
 use super::Shards;
+use super::databases;
 use super::replica::Replica;
 use crate::boot;
 use crate::turn::effect::{Notice, StoreJob};
@@ -107,7 +108,7 @@ impl Shards {
     /// The control state has changed.
     pub(crate) fn handle_control(&mut self, cx: &Context, turn: &mut Turn) {
         // Writes can arrive before the next tick.
-        self.follow_limits(cx);
+        databases::follow_limits(&mut self.replicas, cx);
         self.retire_replaced(cx, turn);
         self.repairs.delete_retired_rows(&self.log, cx, turn);
         // A removed learner does not notice that messages stop. It would stay, and send requests to

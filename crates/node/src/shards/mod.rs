@@ -184,7 +184,14 @@ impl Shards {
         self.expire_requests(cx, turn);
         self.watches.tick(&self.replicas, cx);
         self.find_expired(cx, turn);
-        self.tick_limits(cx, turn);
+        self.databases.tick(
+            &mut self.replicas,
+            &mut self.scans,
+            &mut self.watches.backups,
+            &self.store,
+            cx,
+            turn,
+        );
         self.tick_indexes(cx, turn);
         self.scrubs.step(&self.apply, cx, turn);
         self.transfers.pace(cx, turn);
@@ -225,7 +232,7 @@ impl Shards {
         self.ask_about_orphans(cx, turn);
         self.begin_recoveries(cx, turn);
         self.create_founders(cx, turn);
-        self.complete_tallies(cx, turn);
+        self.databases.complete_tallies(&self.replicas, &self.store, cx, turn);
         self.look_for_indexes();
         self.migrations.begin(&self.replicas, cx);
     }

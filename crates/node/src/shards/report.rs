@@ -6,6 +6,7 @@ use crate::shards::group_view::GroupView;
 use crate::shards::leadership::membership;
 use crate::turn::Context;
 use flotilla_control::Resharding;
+use flotilla_protocol::databases::DatabaseStatus;
 use flotilla_protocol::report::{Figures, GroupReport, HotKey, Report, ScrubReport};
 use flotilla_types::failure_detection::SILENCE_MAX;
 use flotilla_types::{GroupId, IdMap, IdSet, LogIndex, NodeId, ReplicaId, ReplicaKey, Term};
@@ -64,13 +65,17 @@ impl Shards {
             groups,
             figures: Figures::default(),
             sentinel: None,
-            usage: self.report_usage(cx),
+            usage: self.databases.report(&self.replicas, cx),
             indexes: self.report_indexes(),
             waiting_copies: self.waiting_copies(cx),
             has_damaged_table: self.has_damaged_table(),
             probes: cx.peers.probes(),
             unsure: self.unsure.report(&self.replicas, &self.repairs, cx),
         }
+    }
+
+    pub(crate) fn database_statuses(&self, cx: &Context) -> Vec<DatabaseStatus> {
+        self.databases.statuses(cx)
     }
 
     fn hot_keys(&self, groups: &IdMap<GroupId, GroupReport>) -> IdMap<GroupId, Vec<HotKey>> {
@@ -83,7 +88,7 @@ impl Shards {
 
     /// Bytes of all keys and values on this node.
     pub(crate) fn bytes(&self) -> u64 {
-        self.replicas.values().map(|replica| replica.applied().bytes()).sum()
+        self.replicas.bytes()
     }
 
     fn report_group(&self, replica: &Replica, cx: &Context) -> GroupReport {

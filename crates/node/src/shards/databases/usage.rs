@@ -3,8 +3,8 @@
 use super::Databases;
 use super::limiter::SILENCE_MAX;
 use super::room::DiskShares;
-use crate::shards::Shards;
 use crate::shards::replica::Replica;
+use crate::shards::replica::table::Replicas;
 use crate::turn::{Context, Turn};
 use flotilla_protocol::databases::{
     DatabaseStatus, DatabaseUsage, ShardUsage, Tally, Total, UsageReport, WaitCause, portion,
@@ -89,22 +89,27 @@ impl Replica {
     }
 }
 
-impl Shards {
-    pub(in crate::shards) fn report_usage(&self, cx: &Context) -> UsageReport {
-        let led = self.replicas.iter().filter(|(_, replica)| replica.is_leader());
+impl Databases {
+    pub(in crate::shards) fn report(&self, replicas: &Replicas, cx: &Context) -> UsageReport {
+        let led = replicas.iter().filter(|(_, replica)| replica.is_leader());
         let shards = led
             .map(|(group, replica)| (*group, replica.usage()))
             .filter(|(_, usage)| *usage != ShardUsage::default())
             .collect();
-        let room = self.disk_shares(cx).map(|shares| self.databases.retreat.room(shares));
+        let room = self.disk_shares(replicas, cx).map(|shares| self.retreat.room(shares));
         UsageReport { shards, room }
     }
 
-    pub(super) fn announce_waiting_writers(&mut self, cx: &Context, turn: &mut Turn) {
+    pub(super) fn announce_waiting_writers(
+        &mut self,
+        replicas: &Replicas,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
         let now = cx.now.instant;
-        for limiter in self.replicas.values().flat_map(|replica| &replica.limiters) {
+        for limiter in replicas.values().flat_map(|replica| &replica.limiters) {
             let Some(cause) = limiter.last_wait.take() else { continue };
-            let seen_at = self.databases.waits.entry((limiter.database, cause)).or_default();
+            let seen_at = self.waits.entry((limiter.database, cause)).or_default();
             if now >= *seen_at + WAIT_REPORT_INTERVAL {
                 *seen_at = now;
                 for node in cx.peers.linked() {
@@ -114,18 +119,23 @@ impl Shards {
         }
     }
 
-    pub(crate) fn note_waiting_writers(&mut self, cache: Space, cause: WaitCause, cx: &Context) {
-        self.databases.waits.insert((cache, cause), cx.now.instant);
+    pub(in crate::shards) fn note_waiting_writers(
+        &mut self,
+        cache: Space,
+        cause: WaitCause,
+        cx: &Context,
+    ) {
+        self.waits.insert((cache, cause), cx.now.instant);
     }
 
     /// `None` without caches, and if the free space is unknown.
-    pub(super) fn disk_shares(&self, cx: &Context) -> Option<DiskShares> {
+    pub(super) fn disk_shares(&self, replicas: &Replicas, cx: &Context) -> Option<DiskShares> {
         let (caches, others): (Vec<_>, Vec<_>) =
             Space::databases().partition(|one| cx.control.databases.is_cache(*one));
-        let disk = self.databases.disk.filter(|_| !caches.is_empty())?;
+        let disk = self.disk.filter(|_| !caches.is_empty())?;
         let mut cache_bytes = 0;
         let mut other_bytes = 0;
-        for replica in self.replicas.values() {
+        for replica in replicas.values() {
             let tally = replica.tally();
             let sum = |databases: &[Space]| {
                 databases.iter().map(|one| tally.bytes[one.index()]).sum::<u64>()
@@ -137,11 +147,11 @@ impl Shards {
                 other_bytes += replica.applied().bytes();
             }
         }
-        Some(DiskShares { disk: self.databases.space.with_merges(disk), cache_bytes, other_bytes })
+        Some(DiskShares { disk: self.space.with_merges(disk), cache_bytes, other_bytes })
     }
 
-    pub(crate) fn database_statuses(&self, cx: &Context) -> Vec<DatabaseStatus> {
-        let Databases { latest, received_at, waits, .. } = &self.databases;
+    pub(in crate::shards) fn statuses(&self, cx: &Context) -> Vec<DatabaseStatus> {
+        let Databases { latest, received_at, waits, .. } = self;
         let status = |database: Space| {
             let limit = cx.control.databases.limits.get(&database).copied();
             let total = latest.totals.get(&database).copied().or(limit.map(|_| Total::default()))?;

@@ -105,6 +105,11 @@ impl Replicas {
         self.iter_mut().map(|(_, replica)| replica)
     }
 
+    /// Bytes of all keys and values on this node.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.values().map(|replica| replica.applied().bytes()).sum()
+    }
+
     /// The part of a share that each replica may use however much the others do.
     pub(crate) fn fair_part(&self, share: usize) -> usize {
         share / self.len.max(1)

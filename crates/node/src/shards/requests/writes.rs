@@ -194,7 +194,8 @@ impl Shards {
         if let Some(replica) = self.replicas.get_mut(&group) {
             replica.run_reads(&mut self.scans, cx, turn);
         }
-        self.enforce_limits(group, cx, turn);
+        let Shards { databases, replicas, scans, store, .. } = self;
+        databases.enforce_limits(group, replicas, scans, store, cx, turn);
         self.leave_if_removed(group, cx, turn);
     }
 }

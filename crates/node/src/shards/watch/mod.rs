@@ -5,7 +5,7 @@
 //! when it wakes, its positions can move to the ends of the histories. It must wake before either
 //! stops being true.
 
-mod backups;
+pub(super) mod backups;
 pub(crate) mod history;
 
 use crate::shards::replica::table::Replicas;
