@@ -84,7 +84,7 @@ impl Shards {
                 self.scans.handle_viewed(part, shards, &view)
             }
             StoreEvent::ShardViewed { to: ReplyTo::Task { task, .. }, view, .. } => {
-                self.handle_index_view(task, *view, cx, turn)
+                self.indexing.handle_view(task, *view, cx, turn)
             }
             StoreEvent::ShardViewed { to, view, until } => {
                 self.handle_shard_viewed(to, *view, until, turn)
@@ -227,6 +227,23 @@ impl Shards {
     ) {
         let Shards { migrations, replicas, transfers, .. } = self;
         migrations.handle_reply(task, reply, replicas, transfers, cx, turn);
+    }
+
+    pub(crate) fn has_index_task(&self, task: u64) -> bool {
+        self.indexing.has_task(task)
+    }
+
+    pub(crate) fn handle_index_reply(
+        &mut self,
+        task: u64,
+        reply: Reply,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
+        let Shards { indexing, replicas, scans, store, .. } = self;
+        if let Some(ended) = indexing.handle_reply(task, reply, replicas, cx, turn) {
+            indexing.end_step(ended, replicas, scans, store, cx, turn);
+        }
     }
 
     pub(crate) fn has_database_task(&self, task: u64) -> bool {

@@ -192,7 +192,7 @@ impl Shards {
             cx,
             turn,
         );
-        self.tick_indexes(cx, turn);
+        self.indexing.tick(&mut self.replicas, &mut self.scans, &self.store, cx, turn);
         self.scrubs.step(&self.apply, cx, turn);
         self.transfers.pace(cx, turn);
         let kept_bytes_max = self.store.disk.kept_bytes_max(cx);
@@ -233,7 +233,7 @@ impl Shards {
         self.begin_recoveries(cx, turn);
         self.create_founders(cx, turn);
         self.databases.complete_tallies(&self.replicas, &self.store, cx, turn);
-        self.look_for_indexes();
+        self.indexing.look_for_indexes(&self.replicas);
         self.migrations.begin(&self.replicas, cx);
     }
 

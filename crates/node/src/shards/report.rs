@@ -3,11 +3,13 @@
 use super::Shards;
 use super::replica::Replica;
 use crate::shards::group_view::GroupView;
+use crate::shards::indexes;
 use crate::shards::leadership::membership;
 use crate::turn::Context;
 use flotilla_control::Resharding;
 use flotilla_protocol::databases::DatabaseStatus;
 use flotilla_protocol::report::{Figures, GroupReport, HotKey, Report, ScrubReport};
+use flotilla_protocol::status::IndexReport;
 use flotilla_types::failure_detection::SILENCE_MAX;
 use flotilla_types::{GroupId, IdMap, IdSet, LogIndex, NodeId, ReplicaId, ReplicaKey, Term};
 
@@ -76,6 +78,10 @@ impl Shards {
 
     pub(crate) fn database_statuses(&self, cx: &Context) -> Vec<DatabaseStatus> {
         self.databases.statuses(cx)
+    }
+
+    pub(crate) fn report_indexes(&self) -> IndexReport {
+        indexes::report::report_indexes(&self.replicas)
     }
 
     fn hot_keys(&self, groups: &IdMap<GroupId, GroupReport>) -> IdMap<GroupId, Vec<HotKey>> {

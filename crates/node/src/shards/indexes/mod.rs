@@ -10,12 +10,14 @@
 //! | `report` | sizes and lags, for the status and the metrics |
 
 pub(crate) mod pace;
-mod report;
+pub(super) mod report;
 mod review;
 
-use crate::shards::Shards;
 use crate::shards::replica::Replica;
+use crate::shards::replica::table::Replicas;
 use crate::shards::replica::waiting::Wake;
+use crate::shards::replication::store_state::StoreState;
+use crate::shards::requests::scan::ScanParts;
 use crate::turn::effect::{IndexJob, RangeJob, ReplyTo, StoreJob, Waiter};
 use crate::turn::{Context, FollowUp, Turn};
 use flotilla_protocol::migration::{PageRequest, Phase};
@@ -25,7 +27,7 @@ use flotilla_protocol::transaction::{ShardRead, ShardReply, ShardWrite};
 use flotilla_protocol::watch::Listed;
 use flotilla_search::Work;
 use flotilla_state_machine::ShardView;
-use flotilla_types::index::{IndexId, IndexStep, ShardIndex};
+use flotilla_types::index::{IndexStep, ShardIndex};
 use flotilla_types::{ColdSort, GroupId, Instant, Slots};
 use pace::Review;
 use review::Reviews;
@@ -39,6 +41,7 @@ const STEP_TIME_MAX: Duration = Duration::from_secs(10);
 /// With a lower lag, a shard waits for the next tick, so that more writes share a step.
 const URGENT_LAG_COST: u64 = 512 << 10;
 
+/// The steps and the review in progress on this node.
 #[derive(Debug, Default)]
 pub(crate) struct Indexing {
     /// Whether a replica here has an index. Otherwise ticks do nothing.
@@ -55,6 +58,13 @@ struct Step {
     until: Instant,
     /// The lag that its entry removes.
     lag_cost: u64,
+}
+
+/// A step that waits for [`Indexing::end_step`].
+pub(super) struct EndedStep {
+    group: GroupId,
+    /// `None` if the step has failed, or found nothing to do.
+    applied: Option<Step>,
 }
 
 fn task(number: u64) -> ReplyTo {
@@ -113,59 +123,70 @@ impl Indexing {
     fn is_running(&self, group: GroupId) -> bool {
         self.steps.values().any(|step| step.group == group)
     }
-}
 
-impl Shards {
     /// Finds the indexes of replicas that were loaded or copied, and notices when all are gone.
-    pub(super) fn look_for_indexes(&mut self) {
-        self.indexing.is_active = self.replicas.values().any(|one| !one.indexes().is_empty());
+    pub(super) fn look_for_indexes(&mut self, replicas: &Replicas) {
+        self.is_active = replicas.values().any(|one| !one.indexes().is_empty());
     }
 
-    pub(super) fn review_indexes_soon(&mut self, group: GroupId) {
-        let leader = self.replicas.get_mut(&group).and_then(|replica| replica.leader.as_mut());
-        if let Some(leader) = leader.filter(|leader| leader.indexer.review == Review::Needless) {
-            leader.indexer.review = Review::Due;
+    /// Requests a review if a search shows that the replica may lack an index.
+    pub(super) fn note_search(&mut self, read: &SearchRead, replica: &mut Replica) {
+        match read {
+            // The creator of an index may have failed before it told this node.
+            SearchRead::Open { index, .. } => {
+                let indexes = replica.indexes();
+                if indexes.find(*index).is_none() && indexes.has_room() {
+                    self.reviews.request();
+                }
+            }
+            SearchRead::Review => {
+                let Some(leader) = &mut replica.leader else { return };
+                if leader.indexer.review == Review::Needless {
+                    leader.indexer.review = Review::Due;
+                }
+                self.reviews.request();
+            }
+            SearchRead::Check { .. } | SearchRead::Evaluate { .. } | SearchRead::Close { .. } => {}
         }
-        self.indexing.reviews.request();
     }
 
-    /// The creator of an index may have failed before it told this node.
-    pub(super) fn note_searched_index(&mut self, group: GroupId, id: IndexId) {
-        let Some(indexes) = self.replicas.get(&group).map(Replica::indexes) else { return };
-        if indexes.find(id).is_none() && indexes.has_room() {
-            self.indexing.reviews.request();
-        }
-    }
-
-    pub(super) fn tick_indexes(&mut self, cx: &Context, turn: &mut Turn) {
-        let Indexing { is_active, steps, reviews } = &self.indexing;
-        let has_work = *is_active || !steps.is_empty() || !reviews.is_idle();
+    pub(super) fn tick(
+        &mut self,
+        replicas: &mut Replicas,
+        scans: &mut ScanParts,
+        store: &StoreState,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
+        let has_work = self.is_active || !self.steps.is_empty() || !self.reviews.is_idle();
         if !has_work {
             return;
         }
         let now = cx.now.instant;
-        let late: Vec<_> =
-            self.indexing.steps.extract_if(.., |_, step| step.until <= now).collect();
+        let late: Vec<_> = self.steps.extract_if(.., |_, step| step.until <= now).collect();
         for (_, step) in late {
-            self.end_index_step(step.group, None, cx, turn);
+            let ended = EndedStep { group: step.group, applied: None };
+            self.end_step(ended, replicas, scans, store, cx, turn);
         }
-        self.advance_review(cx, turn);
-        self.begin_index_steps(ShardIndex::has_work, cx, turn);
+        self.reviews.advance(self.is_active, replicas, cx, turn);
+        self.begin_steps(ShardIndex::has_work, replicas, store, cx, turn);
     }
 
     /// The shards that have waited longest come first.
-    fn begin_index_steps(
+    fn begin_steps(
         &mut self,
         is_due: impl Fn(&ShardIndex) -> bool,
+        replicas: &mut Replicas,
+        store: &StoreState,
         cx: &Context,
         turn: &mut Turn,
     ) {
         let now = cx.now.instant;
-        let disk = &self.store.disk;
-        let is_stopped = self.store.is_stuck(cx) || disk.is_log_full() || disk.is_reserve_spent();
+        let disk = &store.disk;
+        let is_stopped = store.is_stuck(cx) || disk.is_log_full() || disk.is_reserve_spent();
         let mut due = Vec::new();
-        for (&group, replica) in self.replicas.iter_mut() {
-            let has_work = replica.has_index_work(&is_due) && !self.indexing.is_running(group);
+        for (&group, replica) in replicas.iter_mut() {
+            let has_work = replica.has_index_work(&is_due) && !self.is_running(group);
             let may_index = !is_stopped && replica.may_index(cx);
             let Some(leader) = replica.leader.as_mut().filter(|_| has_work) else { continue };
             if !may_index {
@@ -175,17 +196,16 @@ impl Shards {
             }
         }
         due.cold_sort_by(Ord::cmp);
-        for (_, group) in due.into_iter().take(STEPS_MAX.saturating_sub(self.indexing.steps.len()))
-        {
-            let replica = &self.replicas[&group];
+        for (_, group) in due.into_iter().take(STEPS_MAX.saturating_sub(self.steps.len())) {
+            let replica = &replicas[&group];
             let work = match &replica.ownership().phase {
-                _ if self.store.disk.is_low() => Work::OnlyRemovals,
+                _ if disk.is_low() => Work::OnlyRemovals,
                 Phase::Receiving(_, copied) if copied.listed != Listed::All => Work::AwaitPages,
                 _ => Work::All,
             };
             let number = turn.next_number();
             let until = now + STEP_TIME_MAX;
-            self.indexing.steps.insert(number, Step { group, work, until, lag_cost: 0 });
+            self.steps.insert(number, Step { group, work, until, lag_cost: 0 });
             turn.effects.store.push(StoreJob::ViewShard {
                 to: task(number),
                 replica: replica.key(),
@@ -195,35 +215,32 @@ impl Shards {
         }
     }
 
-    pub(super) fn handle_index_view(
-        &mut self,
-        number: u64,
-        view: ShardView,
-        cx: &Context,
-        turn: &mut Turn,
-    ) {
-        if let Some(&Step { work, .. }) = self.indexing.steps.get(&number) {
+    pub(super) fn handle_view(&self, number: u64, view: ShardView, cx: &Context, turn: &mut Turn) {
+        if let Some(&Step { work, .. }) = self.steps.get(&number) {
             let job = IndexJob { to: task(number), view, work, fault: cx.config.fault };
             turn.effects.scans.push(RangeJob::Index(Box::new(job)));
         }
     }
 
-    pub(crate) fn has_index_task(&self, number: u64) -> bool {
-        self.indexing.steps.contains_key(&number) || self.indexing.reviews.awaits(number)
+    pub(super) fn has_task(&self, number: u64) -> bool {
+        self.steps.contains_key(&number) || self.reviews.awaits(number)
     }
 
-    pub(crate) fn handle_index_reply(
+    #[must_use]
+    pub(super) fn handle_reply(
         &mut self,
         number: u64,
         reply: Reply,
+        replicas: &mut Replicas,
         cx: &Context,
         turn: &mut Turn,
-    ) {
-        let Some(step) = self.indexing.steps.remove(&number) else {
-            return self.handle_review_reply(number, reply, cx, turn);
+    ) -> Option<EndedStep> {
+        let Some(step) = self.steps.remove(&number) else {
+            self.reviews.handle_reply(number, reply, replicas, cx, turn);
+            return None;
         };
         let group = step.group;
-        let leader = self.replicas.get(&group).filter(|replica| replica.may_index(cx));
+        let leader = replicas.get(&group).filter(|replica| replica.may_index(cx));
         match (reply, leader) {
             (Reply::Shard(ShardReply::IndexUpdates(updates)), Some(replica))
                 if !updates.is_empty() =>
@@ -231,23 +248,27 @@ impl Shards {
                 let lag_cost = pace::lag_removed_by(&updates, replica.indexes());
                 let update = IndexStep::Update { reader: replica.key().replica, updates };
                 let number = propose(group, update, step.until, turn);
-                self.indexing.steps.insert(number, Step { lag_cost, ..step });
+                self.steps.insert(number, Step { lag_cost, ..step });
+                None
             }
-            (Reply::Absent, _) => self.end_index_step(group, Some(step), cx, turn),
-            _ => self.end_index_step(group, None, cx, turn),
+            (Reply::Absent, _) => Some(EndedStep { group, applied: Some(step) }),
+            _ => Some(EndedStep { group, applied: None }),
         }
     }
 
-    /// `applied` is `None` if the step has failed, or found nothing to do.
-    fn end_index_step(
+    /// Admits the writers that have waited for the step, and begins the urgent next ones.
+    pub(super) fn end_step(
         &mut self,
-        group: GroupId,
-        applied: Option<Step>,
+        ended: EndedStep,
+        replicas: &mut Replicas,
+        scans: &mut ScanParts,
+        store: &StoreState,
         cx: &Context,
         turn: &mut Turn,
     ) {
+        let EndedStep { group, applied } = ended;
         let now = cx.now.instant;
-        let Some(replica) = self.replicas.get_mut(&group) else { return };
+        let Some(replica) = replicas.get_mut(&group) else { return };
         let indexes = replica.indexes().clone();
         let Some(leader) = &mut replica.leader else { return };
         match applied {
@@ -258,12 +279,12 @@ impl Shards {
             None => leader.indexer.note_stalled(now),
         }
         if replica.waiting.lock_waiters() > 0 {
-            replica.wake(Wake::Credit, &mut self.scans, cx, turn);
-            self.replicas.mark_dirty(group);
+            replica.wake(Wake::Credit, scans, cx, turn);
+            replicas.mark_dirty(group);
         }
         let is_urgent = |one: &ShardIndex| {
             !one.is_dropped() && (!one.is_complete() || one.lag().cost() > URGENT_LAG_COST)
         };
-        self.begin_index_steps(is_urgent, cx, turn);
+        self.begin_steps(is_urgent, replicas, store, cx, turn);
     }
 }

@@ -1,26 +1,24 @@
 //! The sizes and lags of the indexes in the shards led here.
 
-use crate::shards::Shards;
 use crate::shards::replica::Replica;
+use crate::shards::replica::table::Replicas;
 use flotilla_protocol::databases::portion;
 use flotilla_protocol::status::{IndexReport, IndexUsage};
 use flotilla_types::index::{IndexStage, ShardIndex};
 
-impl Shards {
-    pub(crate) fn report_indexes(&self) -> IndexReport {
-        let mut report = IndexReport::new();
-        for replica in self.replicas.values().filter(|replica| replica.is_leader()) {
-            // A shard without slots is about to open, or to be removed.
-            if replica.ownership().slots.is_some_and(|slots| slots.is_empty()) {
-                continue;
-            }
-            for (_, index) in replica.indexes().live() {
-                let name = (index.scope.database, index.scope.name.clone());
-                report.entry(name).or_default().add(&replica.index_usage(index));
-            }
+pub(crate) fn report_indexes(replicas: &Replicas) -> IndexReport {
+    let mut report = IndexReport::new();
+    for replica in replicas.values().filter(|replica| replica.is_leader()) {
+        // A shard without slots is about to open, or to be removed.
+        if replica.ownership().slots.is_some_and(|slots| slots.is_empty()) {
+            continue;
         }
-        report
+        for (_, index) in replica.indexes().live() {
+            let name = (index.scope.database, index.scope.name.clone());
+            report.entry(name).or_default().add(&replica.index_usage(index));
+        }
     }
+    report
 }
 
 impl Replica {

@@ -5,7 +5,7 @@
 
 use super::pace::Review;
 use super::{propose, send};
-use crate::shards::Shards;
+use crate::shards::replica::table::Replicas;
 use crate::turn::{Context, Turn};
 use flotilla_protocol::request::{Reply, Request};
 use flotilla_protocol::transaction::{ShardRead, ShardReply};
@@ -61,6 +61,107 @@ impl Reviews {
         self.running.as_ref().is_some_and(|pass| pass.awaited.contains(&number))
     }
 
+    /// Begins a review if one is due. `is_active`: a replica on this node has an index.
+    pub(super) fn advance(
+        &mut self,
+        is_active: bool,
+        replicas: &mut Replicas,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
+        let now = cx.now.instant;
+        if self.running.as_ref().is_some_and(|pass| pass.until <= now) {
+            self.fail(now);
+        }
+        let mut groups = Vec::new();
+        let mut is_awaited = false;
+        let mut is_due = self.is_requested || is_active && self.due_at <= now;
+        for (&group, replica) in replicas.iter_mut() {
+            let may_index = replica.may_index(cx);
+            let Some(leader) = replica.leader.as_mut() else { continue };
+            if !may_index {
+                is_awaited |= leader.indexer.review == Review::Due;
+                continue;
+            }
+            // The new shard of a split learns its indexes in this way.
+            if is_active && leader.indexer.review != Review::Done {
+                leader.indexer.review = Review::Due;
+            }
+            is_due |= leader.indexer.review == Review::Due;
+            groups.push(group);
+        }
+        if !is_due || groups.is_empty() || self.running.is_some() || now < self.not_before {
+            return;
+        }
+        // The request stays for a shard that is not ready yet.
+        self.is_requested = is_awaited && !is_active;
+        let pass = self.running.insert(Pass {
+            groups,
+            defined: BTreeMap::new(),
+            listed: Listed::None,
+            awaited: BTreeSet::new(),
+            page_request: 0,
+            until: now,
+            has_failed: false,
+        });
+        pass.read_page(cx, turn);
+    }
+
+    pub(super) fn handle_reply(
+        &mut self,
+        number: u64,
+        reply: Reply,
+        replicas: &mut Replicas,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
+        let now = cx.now.instant;
+        let Some(mut pass) = self.running.take() else { return };
+        pass.awaited.remove(&number);
+        match reply {
+            Reply::Shard(ShardReply::Listed(page)) => pass.add_indexes(page, replicas, turn),
+            Reply::Absent => {}
+            // One shard that refuses its step must not keep the others from theirs.
+            _ if number != pass.page_request => pass.has_failed = true,
+            _ => return self.fail(now),
+        }
+        if pass.awaited.is_empty() {
+            if pass.listed == Listed::All {
+                return self.end(&pass, replicas, now, turn);
+            }
+            pass.read_page(cx, turn);
+        }
+        self.running = Some(pass);
+    }
+
+    fn end(&mut self, pass: &Pass, replicas: &mut Replicas, now: Instant, turn: &mut Turn) {
+        let has_other_rules = |ShardIndex { scope, .. }: &ShardIndex| {
+            pass.defined.get(&scope.id).is_some_and(|rules| *rules != scope.term_rules)
+        };
+        let is_obsolete = |(_, index): &(u32, &ShardIndex)| {
+            !pass.defined.contains_key(&index.scope.id) || has_other_rules(index)
+        };
+        // An index with other rules is dropped now, and the next review adds it again.
+        let mut must_repeat = pass.has_failed;
+        for group in &pass.groups {
+            let Some(replica) = replicas.get_mut(group) else { continue };
+            must_repeat |= replica.indexes().live().any(|(_, index)| has_other_rules(index));
+            let obsolete = replica.indexes().live().filter(is_obsolete);
+            let numbers: Vec<u32> = obsolete.map(|(number, _)| number).collect();
+            if !numbers.is_empty() {
+                propose(*group, IndexStep::Drop(numbers), now + PAGE_TIME_MAX, turn);
+            }
+            if let Some(leader) = &mut replica.leader {
+                leader.indexer.review = Review::Done;
+            }
+        }
+        self.due_at = now + INTERVAL;
+        self.not_before = now + PAUSE;
+        if must_repeat {
+            self.fail(now);
+        }
+    }
+
     fn fail(&mut self, now: Instant) {
         self.running = None;
         self.is_requested = true;
@@ -83,123 +184,25 @@ impl Pass {
         self.page_request = send(Request::ReadShard(group, Arc::new(list)), self.until, turn);
         self.awaited.insert(self.page_request);
     }
-}
 
-impl Shards {
-    pub(super) fn advance_review(&mut self, cx: &Context, turn: &mut Turn) {
-        let now = cx.now.instant;
-        let is_active = self.indexing.is_active;
-        let reviews = &mut self.indexing.reviews;
-        if reviews.running.as_ref().is_some_and(|pass| pass.until <= now) {
-            reviews.fail(now);
-        }
-        let mut groups = Vec::new();
-        let mut is_awaited = false;
-        let mut is_due = reviews.is_requested || is_active && reviews.due_at <= now;
-        for (&group, replica) in self.replicas.iter_mut() {
-            let may_index = replica.may_index(cx);
-            let Some(leader) = replica.leader.as_mut() else { continue };
-            if !may_index {
-                is_awaited |= leader.indexer.review == Review::Due;
-                continue;
-            }
-            // The new shard of a split learns its indexes in this way.
-            if is_active && leader.indexer.review != Review::Done {
-                leader.indexer.review = Review::Due;
-            }
-            is_due |= leader.indexer.review == Review::Due;
-            groups.push(group);
-        }
-        if !is_due || groups.is_empty() || reviews.running.is_some() || now < reviews.not_before {
-            return;
-        }
-        // The request stays for a shard that is not ready yet.
-        reviews.is_requested = is_awaited && !is_active;
-        let pass = reviews.running.insert(Pass {
-            groups,
-            defined: BTreeMap::new(),
-            listed: Listed::None,
-            awaited: BTreeSet::new(),
-            page_request: 0,
-            until: now,
-            has_failed: false,
-        });
-        pass.read_page(cx, turn);
-    }
-
-    pub(super) fn handle_review_reply(
-        &mut self,
-        number: u64,
-        reply: Reply,
-        cx: &Context,
-        turn: &mut Turn,
-    ) {
-        let now = cx.now.instant;
-        let Some(mut pass) = self.indexing.reviews.running.take() else { return };
-        pass.awaited.remove(&number);
-        match reply {
-            Reply::Shard(ShardReply::Listed(page)) => self.add_indexes(page, &mut pass, turn),
-            Reply::Absent => {}
-            // One shard that refuses its step must not keep the others from theirs.
-            _ if number != pass.page_request => pass.has_failed = true,
-            _ => return self.indexing.reviews.fail(now),
-        }
-        if pass.awaited.is_empty() {
-            if pass.listed == Listed::All {
-                return self.end_review(&pass, now, turn);
-            }
-            pass.read_page(cx, turn);
-        }
-        self.indexing.reviews.running = Some(pass);
-    }
-
-    fn add_indexes(&self, page: ListPage, pass: &mut Pass, turn: &mut Turn) {
+    fn add_indexes(&mut self, page: ListPage, replicas: &Replicas, turn: &mut Turn) {
         let mut scopes = Vec::new();
         for row in page.keys {
             if let Ok(definition) = Definition::decode(&row.key, row.value.clone()) {
                 let scope = definition.scope();
-                pass.defined.insert(scope.id, scope.term_rules);
+                self.defined.insert(scope.id, scope.term_rules);
                 scopes.push((scope, row.value));
             }
         }
-        pass.listed = page.listed;
-        for group in &pass.groups {
-            let Some(replica) = self.replicas.get(group) else { continue };
+        self.listed = page.listed;
+        for group in &self.groups {
+            let Some(replica) = replicas.get(group) else { continue };
             let indexes = replica.indexes();
             let lacking = scopes.iter().filter(|(scope, _)| indexes.find(scope.id).is_none());
             let lacking: Vec<_> = lacking.cloned().collect();
             if !lacking.is_empty() && indexes.has_room() {
-                pass.awaited.insert(propose(*group, IndexStep::Add(lacking), pass.until, turn));
+                self.awaited.insert(propose(*group, IndexStep::Add(lacking), self.until, turn));
             }
-        }
-    }
-
-    fn end_review(&mut self, pass: &Pass, now: Instant, turn: &mut Turn) {
-        let has_other_rules = |ShardIndex { scope, .. }: &ShardIndex| {
-            pass.defined.get(&scope.id).is_some_and(|rules| *rules != scope.term_rules)
-        };
-        let is_obsolete = |(_, index): &(u32, &ShardIndex)| {
-            !pass.defined.contains_key(&index.scope.id) || has_other_rules(index)
-        };
-        // An index with other rules is dropped now, and the next review adds it again.
-        let mut must_repeat = pass.has_failed;
-        for group in &pass.groups {
-            let Some(replica) = self.replicas.get_mut(group) else { continue };
-            must_repeat |= replica.indexes().live().any(|(_, index)| has_other_rules(index));
-            let obsolete = replica.indexes().live().filter(is_obsolete);
-            let numbers: Vec<u32> = obsolete.map(|(number, _)| number).collect();
-            if !numbers.is_empty() {
-                propose(*group, IndexStep::Drop(numbers), now + PAGE_TIME_MAX, turn);
-            }
-            if let Some(leader) = &mut replica.leader {
-                leader.indexer.review = Review::Done;
-            }
-        }
-        let reviews = &mut self.indexing.reviews;
-        reviews.due_at = now + INTERVAL;
-        reviews.not_before = now + PAUSE;
-        if must_repeat {
-            reviews.fail(now);
         }
     }
 }

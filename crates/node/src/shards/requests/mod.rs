@@ -180,6 +180,7 @@ impl Shards {
                 }
             }
             Arrival::Search(read) => {
+                self.indexing.note_search(read.search(), replica);
                 match self.begin_search_read(group, &waiter, read.search(), cx, turn) {
                     search::Next::Reply(reply) => turn.answer(waiter.to, search::reply_of(reply)),
                     search::Next::Round => {

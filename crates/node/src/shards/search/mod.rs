@@ -66,17 +66,11 @@ impl Shards {
         cx: &Context,
         turn: &mut Turn,
     ) -> Next {
-        if let SearchRead::Open { index, .. } = read {
-            self.note_searched_index(group, *index);
-        }
         let Some(searches) = self.replicas.get_mut(&group).and_then(Replica::searches) else {
             return Next::Reply(SearchReply::InDoubt);
         };
         match read {
-            SearchRead::Review => {
-                self.review_indexes_soon(group);
-                Next::Reply(SearchReply::Closed)
-            }
+            SearchRead::Review => Next::Reply(SearchReply::Closed),
             SearchRead::Open { scope, hold: Some(id), .. } => {
                 let time = cx.plus_round_trips(hold::TIME, hold::ROUND_TRIPS);
                 match searches.hold.join(*id, scope, time, cx.now.instant) {
