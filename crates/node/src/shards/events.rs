@@ -6,6 +6,7 @@ use crate::shards::databases::room::DiskUse;
 use crate::shards::repair::scrub::{ScrubAnswer, StepResult};
 use crate::shards::repair::{divergence, scrub, unsure};
 use crate::shards::requests::lag;
+use crate::shards::search;
 use crate::shards::snapshot::receiver;
 use crate::shards::snapshot::sender::ChunkAck;
 use crate::turn::effect::{RangeJob, ReplyTo};
@@ -15,6 +16,7 @@ use flotilla_consensus::{ReadConfirm, ReadConfirmed, Standing};
 use flotilla_protocol::databases::{Allowances, WaitCause};
 use flotilla_protocol::message::{LeaderCommits, PeerMessage, StandingQuestion};
 use flotilla_protocol::request::Reply;
+use flotilla_protocol::search::HoldId;
 use flotilla_state_machine::Scanned;
 use flotilla_types::{GroupId, IdMap, LogIndex, NodeId, ReplicaId, ReplicaKey, Space, Term};
 
@@ -87,7 +89,7 @@ impl Shards {
                 self.indexing.handle_view(task, *view, cx, turn)
             }
             StoreEvent::ShardViewed { to, view, until } => {
-                self.handle_shard_viewed(to, *view, until, turn)
+                search::handle_viewed(to, *view, until, &mut self.replicas, turn)
             }
             StoreEvent::SearchRowsRead(rows) => turn.stats.search_rows_read += rows,
             StoreEvent::SweepUnfinished => self.store.note_unfinished_sweep(),
@@ -227,6 +229,10 @@ impl Shards {
     ) {
         let Shards { migrations, replicas, transfers, .. } = self;
         migrations.handle_reply(task, reply, replicas, transfers, cx, turn);
+    }
+
+    pub(crate) fn leave_hold(&mut self, group: GroupId, id: HoldId, cx: &Context, turn: &mut Turn) {
+        search::leave_hold(group, id, &mut self.replicas, &mut self.scans, cx, turn);
     }
 
     pub(crate) fn has_index_task(&self, task: u64) -> bool {

@@ -181,7 +181,8 @@ impl Shards {
             }
             Arrival::Search(read) => {
                 self.indexing.note_search(read.search(), replica);
-                match self.begin_search_read(group, &waiter, read.search(), cx, turn) {
+                let Shards { replicas, scans, .. } = self;
+                match search::begin_read(group, &waiter, read.search(), replicas, scans, cx, turn) {
                     search::Next::Reply(reply) => turn.answer(waiter.to, search::reply_of(reply)),
                     search::Next::Round => {
                         let replica = self.replicas.get_mut(&group).expect("it was found above");

@@ -4,9 +4,10 @@
 pub(crate) mod hold;
 pub(crate) mod views;
 
-use super::Shards;
 use super::replica::Replica;
+use super::replica::table::Replicas;
 use super::replica::waiting::Wake;
+use super::requests::scan::ScanParts;
 use crate::turn::effect::{RangeJob, ReplyTo, SearchJob, Waiter};
 use crate::turn::{Context, Turn};
 use flotilla_protocol::request::{FailureReason, Reply};
@@ -57,78 +58,83 @@ impl Replica {
     }
 }
 
-impl Shards {
-    pub(super) fn begin_search_read(
-        &mut self,
-        group: GroupId,
-        waiter: &Waiter,
-        read: &SearchRead,
-        cx: &Context,
-        turn: &mut Turn,
-    ) -> Next {
-        let Some(searches) = self.replicas.get_mut(&group).and_then(Replica::searches) else {
-            return Next::Reply(SearchReply::InDoubt);
-        };
-        match read {
-            SearchRead::Review => Next::Reply(SearchReply::Closed),
-            SearchRead::Open { scope, hold: Some(id), .. } => {
-                let time = cx.plus_round_trips(hold::TIME, hold::ROUND_TRIPS);
-                match searches.hold.join(*id, scope, time, cx.now.instant) {
-                    Ok(()) => Next::Round,
-                    Err(wait) => {
-                        Next::Reply(SearchReply::HoldLater { ms: wait.as_millis() as u32 + 1 })
-                    }
+pub(super) fn begin_read(
+    group: GroupId,
+    waiter: &Waiter,
+    read: &SearchRead,
+    replicas: &mut Replicas,
+    scans: &mut ScanParts,
+    cx: &Context,
+    turn: &mut Turn,
+) -> Next {
+    let Some(searches) = replicas.get_mut(&group).and_then(Replica::searches) else {
+        return Next::Reply(SearchReply::InDoubt);
+    };
+    match read {
+        SearchRead::Review => Next::Reply(SearchReply::Closed),
+        SearchRead::Open { scope, hold: Some(id), .. } => {
+            let time = cx.plus_round_trips(hold::TIME, hold::ROUND_TRIPS);
+            match searches.hold.join(*id, scope, time, cx.now.instant) {
+                Ok(()) => Next::Round,
+                Err(wait) => {
+                    Next::Reply(SearchReply::HoldLater { ms: wait.as_millis() as u32 + 1 })
                 }
-            }
-            SearchRead::Open { hold: None, .. } | SearchRead::Check { .. } => Next::Round,
-            SearchRead::Evaluate { view, task } => {
-                let Some(view) = searches.views.get(*view) else {
-                    return Next::Reply(SearchReply::InDoubt);
-                };
-                let job = SearchJob::new(waiter, view, task, Changes::default(), cx.config.fault);
-                turn.effects.scans.push(RangeJob::Search(job));
-                Next::OnThread
-            }
-            SearchRead::Close { hold, view } => {
-                if let Some(view) = view {
-                    searches.views.close(*view);
-                }
-                if let Some(id) = hold {
-                    self.leave_hold(group, *id, cx, turn);
-                }
-                Next::Reply(SearchReply::Closed)
             }
         }
-    }
-
-    /// The writers continue if no other search holds them.
-    pub(crate) fn leave_hold(&mut self, group: GroupId, id: HoldId, cx: &Context, turn: &mut Turn) {
-        let Some(replica) = self.replicas.get_mut(&group) else { return };
-        let Some(searches) = replica.searches() else { return };
-        if searches.hold.leave(id, cx.now.instant, &mut turn.stats) {
-            replica.wake(Wake::Credit, &mut self.scans, cx, turn);
-            self.replicas.mark_dirty(group);
+        SearchRead::Open { hold: None, .. } | SearchRead::Check { .. } => Next::Round,
+        SearchRead::Evaluate { view, task } => {
+            let Some(view) = searches.views.get(*view) else {
+                return Next::Reply(SearchReply::InDoubt);
+            };
+            let job = SearchJob::new(waiter, view, task, Changes::default(), cx.config.fault);
+            turn.effects.scans.push(RangeJob::Search(job));
+            Next::OnThread
+        }
+        SearchRead::Close { hold, view } => {
+            if let Some(view) = view {
+                searches.views.close(*view);
+            }
+            if let Some(id) = hold {
+                leave_hold(group, *id, replicas, scans, cx, turn);
+            }
+            Next::Reply(SearchReply::Closed)
         }
     }
+}
 
-    pub(super) fn handle_shard_viewed(
-        &mut self,
-        to: ReplyTo,
-        view: ShardView,
-        until: Instant,
-        turn: &mut Turn,
-    ) {
-        let Some(searches) = self.replicas.find_mut(view.replica()).and_then(Replica::searches)
-        else {
-            return turn.answer(to, reply_of(SearchReply::InDoubt));
-        };
-        match searches.views.add(view, until, turn.next_number()) {
-            Some(id) => turn.answer(to, reply_of(SearchReply::Opened(id))),
-            None => {
-                let detail =
-                    format!("the shard has reached its limit of {} searches", views::VIEWS_MAX);
-                turn.refuse(to, FailureReason::Overloaded, detail);
-            }
+/// The writers continue if no other search holds them.
+pub(super) fn leave_hold(
+    group: GroupId,
+    id: HoldId,
+    replicas: &mut Replicas,
+    scans: &mut ScanParts,
+    cx: &Context,
+    turn: &mut Turn,
+) {
+    let Some(replica) = replicas.get_mut(&group) else { return };
+    let Some(searches) = replica.searches() else { return };
+    if searches.hold.leave(id, cx.now.instant, &mut turn.stats) {
+        replica.wake(Wake::Credit, scans, cx, turn);
+        replicas.mark_dirty(group);
+    }
+}
+
+pub(super) fn handle_viewed(
+    to: ReplyTo,
+    view: ShardView,
+    until: Instant,
+    replicas: &mut Replicas,
+    turn: &mut Turn,
+) {
+    let Some(searches) = replicas.find_mut(view.replica()).and_then(Replica::searches) else {
+        return turn.answer(to, reply_of(SearchReply::InDoubt));
+    };
+    match searches.views.add(view, until, turn.next_number()) {
+        Some(id) => turn.answer(to, reply_of(SearchReply::Opened(id))),
+        None => {
+            let detail =
+                format!("the shard has reached its limit of {} searches", views::VIEWS_MAX);
+            turn.refuse(to, FailureReason::Overloaded, detail);
         }
     }
 }
