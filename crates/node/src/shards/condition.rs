@@ -1,6 +1,7 @@
 //! What the rest of the node asks about the condition of its disk and its replicas.
 
 use super::Shards;
+use super::budget::entries::QueuedBytes;
 use super::requests::lag::confirmed_at;
 use crate::shards::readiness::Readiness;
 use crate::turn::Context;
@@ -18,6 +19,16 @@ impl Shards {
         self.store.disk.has_damaged_table()
     }
 
+    /// Whether the log, the store and its merges keep up with the entries.
+    pub(super) fn has_room(&self, cx: &Context) -> bool {
+        self.budget.has_room(self.queued_bytes(), &self.store, cx)
+    }
+
+    #[inline]
+    pub(super) fn queued_bytes(&self) -> QueuedBytes {
+        QueuedBytes { unsynced: self.log.pending_bytes(), unapplied: self.apply.unapplied_bytes() }
+    }
+
     /// The number of the oldest log job that is not synced.
     pub(crate) fn oldest_log_job(&self) -> Option<u64> {
         self.log.oldest_job()
@@ -26,10 +37,10 @@ impl Shards {
     /// The number of the next apply job, if writes wait for the store. They also do if only the
     /// running checkpoint can make room for them. Merges without progress count as one long job.
     pub(crate) fn oldest_apply_job(&self, cx: &Context) -> Option<u64> {
-        if self.merges_awaited_for(cx.now.instant) >= Some(MergePayments::STALL_TIME) {
+        if self.budget.merges_awaited_for(cx.now.instant) >= Some(MergePayments::STALL_TIME) {
             return Some(u64::MAX);
         }
-        let awaits_checkpoint = self.usage.is_full() && self.store.checkpoints.is_running();
+        let awaits_checkpoint = self.budget.is_full() && self.store.checkpoints.is_running();
         (self.apply.unapplied_bytes() > 0 || awaits_checkpoint).then_some(self.apply.jobs_done())
     }
 
@@ -76,7 +87,7 @@ impl Shards {
     }
 
     pub(crate) fn has_merge_backlog(&self, cx: &Context) -> bool {
-        let awaited_for = self.merges_awaited_for(cx.now.instant);
+        let awaited_for = self.budget.merges_awaited_for(cx.now.instant);
         let holds_entries = awaited_for.is_some_and(|time| time < MergePayments::STALL_TIME);
         holds_entries || self.store.checkpoints.waits_for_merges()
     }

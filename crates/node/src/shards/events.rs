@@ -1,7 +1,7 @@
 //! Passes messages of other nodes, and results of the threads, to the part that handles them.
 
 use super::Shards;
-use crate::shards::budget::purge;
+use crate::shards::budget::{needed, purge};
 use crate::shards::databases::room::DiskUse;
 use crate::shards::repair::scrub::{ScrubAnswer, StepResult};
 use crate::shards::repair::{divergence, scrub, unsure};
@@ -103,7 +103,10 @@ impl Shards {
             }
             StoreEvent::CheckpointBegun => self.store.checkpoints.begin(cx.now.instant),
             StoreEvent::Advice(advice) => self.store.checkpoints.handle_advice(advice),
-            StoreEvent::Merged(payments) => self.handle_payments(payments, cx, turn),
+            StoreEvent::Merged(payments) => {
+                self.budget.merges.handle_payments(payments, cx);
+                self.use_room(cx, turn);
+            }
             StoreEvent::TableDamaged => self.store.disk.note_damaged_table(),
             StoreEvent::Failed { detail, disk_full: true } => {
                 let advice = "free some space and start again; no acknowledged write is lost";
@@ -176,6 +179,10 @@ impl Shards {
         if let Some(replica) = self.replicas.get_mut(&group) {
             replica.group.report_unreachable(to);
         }
+    }
+
+    pub(crate) fn handle_needed_entries(&mut self, groups: Vec<(GroupId, LogIndex)>, cx: &Context) {
+        needed::handle_announcement(groups, &mut self.replicas, cx);
     }
 
     pub(crate) fn handle_log_disk_full(&mut self, turn: &mut Turn) {
@@ -341,6 +348,6 @@ impl Shards {
             cx,
         );
         self.store.checkpoints.note_kept(kept_bytes);
-        self.usage.count(&self.replicas, cx);
+        self.budget.count(&self.replicas, cx);
     }
 }

@@ -55,8 +55,7 @@ use crate::shards::repair::first_growth::FirstGrowth;
 use crate::shards::replication::log_reads::LogReads;
 use crate::turn::effect::StoreJob;
 use crate::turn::{Context, ScanPartRequest, Turn};
-use budget::Usage;
-use budget::merges::MergeCredit;
+use budget::Budget;
 use bytes::Bytes;
 use flotilla_control::ControlCommand;
 use flotilla_storage::log::LogRecord;
@@ -113,8 +112,7 @@ pub(crate) struct Shards {
     outages: Outages,
     ticks: usize,
     store: StoreState,
-    usage: Usage,
-    merges: MergeCredit,
+    budget: Budget,
     readiness: Readiness,
 }
 
@@ -147,7 +145,7 @@ impl Shards {
     /// Collects the jobs of this turn for the log and apply threads.
     pub(crate) fn send_jobs(&mut self, cx: &Context, turn: &mut Turn) {
         self.write_batch.end(&self.fast_followers, cx);
-        self.usage.refuse_surplus(&mut self.replicas, cx, turn);
+        self.budget.refuse_surplus(&mut self.replicas, cx, turn);
         self.transfers.read_next_chunk(cx, turn);
         self.log_reads.begin(&self.replicas, &mut self.log, cx);
         if let Some(mut job) = self.log.take_job() {
@@ -165,7 +163,7 @@ impl Shards {
     pub(crate) fn tick(&mut self, missed: usize, cx: &Context, turn: &mut Turn) {
         self.ticks += missed + 1;
         self.write_batch.release(&mut self.replicas);
-        self.usage.count(&self.replicas, cx);
+        self.budget.count(&self.replicas, cx);
 
         self.use_room(cx, turn);
         self.fast_followers.tick(&mut self.replicas, cx);
@@ -204,7 +202,7 @@ impl Shards {
             cx,
             turn,
         );
-        if self.store.is_sweep_due() && self.merges.admit_sweep() {
+        if self.store.is_sweep_due() && self.budget.merges.admit_sweep() {
             self.store.continue_sweep(turn);
         }
         self.store.checkpoints.begin_if_due(&self.store.disk, cx, turn);

@@ -1,6 +1,7 @@
 //! Creates the replicas of a node from what its log and its store contain.
 
 use super::Shards;
+use super::budget::Budget;
 use super::readiness::Readiness;
 use super::repair::damage::{Remains, Repairs};
 use super::repair::recovery::{Recoveries, Succession};
@@ -51,8 +52,7 @@ impl Shards {
             outages: Outages::default(),
             ticks: 0,
             store: StoreState::new(cx.now.instant),
-            usage: Default::default(),
-            merges: Default::default(),
+            budget: Budget::default(),
             fast_followers: Default::default(),
             write_batch: Default::default(),
             readiness: Readiness::at_start(!recovered.replicas.is_empty(), cx),
@@ -107,7 +107,7 @@ impl Shards {
         }
         shards.retire_replaced(cx, turn);
         shards.repairs.delete_retired_rows(&shards.log, cx, turn);
-        shards.usage.count(&shards.replicas, cx);
+        shards.budget.count(&shards.replicas, cx);
         Ok(shards)
     }
 
@@ -227,7 +227,7 @@ impl Shards {
         };
         let group = Group::new(config, restored, self.rng.fork())
             .map_err(|error| StartError::Replica { replica: key, reason: error.to_string() })?;
-        self.merges.note_replayed(key.group, group.last_index());
+        self.budget.merges.note_replayed(key.group, group.last_index());
         let mut replica = Replica::new(key, group, cx.now.instant);
         replica.resume(&state, used_generation, cx.now.instant);
         self.replicas.mark_dirty(key.group);

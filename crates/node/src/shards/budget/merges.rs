@@ -4,9 +4,8 @@
 //! again, so the queue of the store stays short, and a restart or a new leader finds only work that
 //! was admitted. A write that waits here is not in the log, and can be refused as not applied.
 
-use crate::shards::Shards;
 use crate::shards::replica::Replica;
-use crate::turn::{Context, Turn};
+use crate::turn::Context;
 use flotilla_state_machine::GroupApplied;
 use flotilla_storage::store::MergePayments;
 use flotilla_types::{GroupId, IdMap, Instant, LogIndex};
@@ -134,27 +133,22 @@ impl MergeCredit {
         let oldest = leader.clients.pending_since().unwrap_or(now);
         now >= account.open_at.min(oldest) + PREPARE_WAIT_MAX
     }
-}
 
-impl Shards {
+    /// `None` makes writes free again.
     pub(in crate::shards) fn handle_payments(
         &mut self,
         payments: Option<MergePayments>,
         cx: &Context,
-        turn: &mut Turn,
     ) {
-        match (&mut self.merges.account, payments) {
+        match (&mut self.account, payments) {
             (Some(account), Some(payments)) => account.pay(payments, cx),
             (account, _) => *account = payments.map(|first| Account::open(first, cx.now.instant)),
         }
-        self.use_room(cx, turn);
     }
 
-    /// If writes wait for merges or run ahead of them: for how long those have made no progress.
-    pub(in crate::shards) fn merges_awaited_for(&self, now: Instant) -> Option<Duration> {
-        let account = self.merges.account.as_ref()?;
-        let is_waiting = self.usage.has_held_writes || !self.usage.waiting.is_empty();
-        let debt_max = if is_waiting { 0 } else { SMALL_BYTES as i64 };
-        (-account.balance > debt_max).then(|| now.saturating_since(account.paid_at))
+    /// The time since the last payment, if the debt is above this limit.
+    pub(super) fn unpaid_for(&self, debt_bytes_max: usize, now: Instant) -> Option<Duration> {
+        let account = self.account.as_ref()?;
+        (-account.balance > debt_bytes_max as i64).then(|| now.saturating_since(account.paid_at))
     }
 }

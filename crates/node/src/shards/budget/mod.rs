@@ -5,7 +5,7 @@
 //! too many do (`waiting`). After each checkpoint, `purge` frees entries again. Those that a
 //! member lacks (`needed`) stay in the log on disk. A backlog of `merges` also leaves no room.
 
-mod entries;
+pub(super) mod entries;
 pub(super) mod merges;
 pub(super) mod needed;
 pub(super) mod purge;
@@ -20,11 +20,14 @@ use entries::WaitingAppend;
 use flotilla_protocol::request::{Failure, FailureReason, Request};
 use flotilla_protocol::session::KEPT_BYTES_MAX;
 use flotilla_types::{Instant, Transaction};
+use merges::{MergeCredit, SMALL_BYTES};
 use std::collections::VecDeque;
+use std::time::Duration;
 
-/// Sums over all replicas. Each tick counts them again, so a request never has to.
+/// The memory that the replicas use, and the work that waits for more. Each tick counts the sums
+/// again, so a request never has to.
 #[derive(Debug, Default)]
-pub(super) struct Usage {
+pub(super) struct Budget {
     /// All entries in memory, with those that arrived since the last count.
     entry_bytes: usize,
     /// The entries that the present leaders here have proposed and not applied yet.
@@ -43,9 +46,10 @@ pub(super) struct Usage {
     has_held_writes: bool,
     /// Oldest first. Only the last one of a group can be dropped.
     waiting: VecDeque<WaitingAppend>,
+    pub(super) merges: MergeCredit,
 }
 
-impl Usage {
+impl Budget {
     pub(super) fn count(&mut self, replicas: &Replicas, cx: &Context) {
         self.entry_bytes = 0;
         self.proposed_bytes = 0;
@@ -100,6 +104,13 @@ impl Usage {
             ));
         }
         None
+    }
+
+    /// If writes wait for merges or run ahead of them: for how long those have made no progress.
+    pub(super) fn merges_awaited_for(&self, now: Instant) -> Option<Duration> {
+        let is_waiting = self.has_held_writes || self.has_waiting_appends();
+        let debt_bytes_max = if is_waiting { 0 } else { SMALL_BYTES };
+        self.merges.unpaid_for(debt_bytes_max, now)
     }
 
     pub(super) fn is_full(&self) -> bool {

@@ -2,7 +2,6 @@
 //! may be the next leader.
 
 use super::purge::tail_bytes;
-use crate::shards::Shards;
 use crate::shards::replica::Replica;
 use crate::shards::replica::table::Replicas;
 use crate::shards::snapshot::sender::Transfers;
@@ -69,12 +68,14 @@ pub(crate) fn announce(replicas: &Replicas, transfers: &Transfers, cx: &Context,
     }
 }
 
-impl Shards {
-    pub(crate) fn handle_needed_entries(&mut self, groups: Vec<(GroupId, LogIndex)>, cx: &Context) {
-        for (group, index) in groups {
-            if let Some(replica) = self.replicas.get_mut(&group) {
-                replica.needed_after = Some((index, cx.now.instant));
-            }
+pub(crate) fn handle_announcement(
+    groups: Vec<(GroupId, LogIndex)>,
+    replicas: &mut Replicas,
+    cx: &Context,
+) {
+    for (group, index) in groups {
+        if let Some(replica) = replicas.get_mut(&group) {
+            replica.needed_after = Some((index, cx.now.instant));
         }
     }
 }

@@ -4,7 +4,7 @@
 //! A request is in memory when it arrives, and most do not wait at all. So the surplus is refused
 //! at the end of a turn: in the shards with the longest queues, and large requests first.
 
-use super::Usage;
+use super::Budget;
 use crate::peers::MERGE_BACKLOG;
 use crate::shards::replica::Replica;
 use crate::shards::replica::table::Replicas;
@@ -39,7 +39,7 @@ fn queued_in(replica: &Replica) -> impl Iterator<Item = Queued> {
     replica.refusable_requests().filter_map(|(waiter, request)| Queued::of(waiter, request))
 }
 
-impl Usage {
+impl Budget {
     pub(crate) fn note_arrived(&mut self, waiter: &Waiter, request: &Request) {
         if let ReplyTo::Peer { .. } = waiter.to {
             self.arrived_bytes += request.bytes() + REQUEST_OVERHEAD;

@@ -7,6 +7,8 @@
 
 use super::log_queue::Held;
 use crate::shards::Shards;
+use crate::shards::budget::entries::{self, Content, WaitingAppend};
+use crate::shards::replica::Replica;
 use crate::shards::replica::leader::Heard;
 use crate::shards::snapshot::receiver::{Install, Received};
 use crate::turn::effect::{Notice, NoticeKind};
@@ -173,7 +175,77 @@ impl Shards {
         }
     }
 
-    pub(in crate::shards) fn step_raft(
+    /// Returns `None` if the append has to wait for room.
+    fn admit_append(
+        &mut self,
+        from: NodeId,
+        group: GroupId,
+        append: Message,
+        cx: &Context,
+        turn: &mut Turn,
+    ) -> Option<Message> {
+        // A duplicate needs no room, and dropping it would cause another one.
+        if let Some((index, term)) = append.last_entry()
+            && let Some(replica) = self.replicas.get(&group)
+            && replica.group.term_at(index) == Some(term)
+        {
+            return Some(append);
+        }
+        let bytes = entries::bytes_of(&append);
+        let queued = self.queued_bytes();
+        if !self.budget.admit_append(group, bytes, &self.replicas, queued, &self.store, cx) {
+            self.budget.hold_append(from, group, append, cx, turn);
+            return None;
+        }
+        self.note_accepted(bytes);
+        Some(append)
+    }
+
+    /// The log must sync the entries of another leader, so waiting writes can share that sync.
+    #[inline]
+    fn note_accepted(&mut self, bytes: usize) {
+        self.log.note_accepted(bytes);
+        if !self.log.has_unsynced_proposals() {
+            self.write_batch.release(&mut self.replicas);
+        }
+    }
+
+    /// Continues the work that waited for room. Call this when entries were synced, applied or
+    /// purged, and when merges have paid for more.
+    pub(in crate::shards) fn use_room(&mut self, cx: &Context, turn: &mut Turn) {
+        if self.budget.has_held_writes() && self.has_room(cx) {
+            self.budget.note_released_writes();
+            self.write_batch.release(&mut self.replicas);
+        }
+        // More would only be dropped again.
+        let mut requested_bytes = self.log.pending_bytes();
+        while self.budget.has_waiting_appends()
+            && requested_bytes <= cx.config.memory.unsynced_bytes
+        {
+            let queued = self.queued_bytes();
+            let next = self.budget.take_append(&self.replicas, queued, &self.store, cx);
+            let Some(WaitingAppend { from, group, bytes, content }) = next else { return };
+            // An old append must not make the replica follow a former leader again.
+            if self.replicas.get(&group).and_then(Replica::leader_node) != Some(from) {
+                continue;
+            }
+            requested_bytes += bytes;
+            match content {
+                Content::Kept(append) => {
+                    self.budget.count_append(group, bytes, &self.replicas, &self.store, cx);
+                    self.note_accepted(bytes);
+                    self.step_raft(from, group, *append, cx, turn);
+                }
+                Content::Dropped(reminders) => {
+                    for reminder in *reminders {
+                        self.handle_raft(from, group, reminder, cx, turn);
+                    }
+                }
+            }
+        }
+    }
+
+    fn step_raft(
         &mut self,
         from: NodeId,
         group: GroupId,

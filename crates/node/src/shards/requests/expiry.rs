@@ -184,7 +184,7 @@ impl Shards {
             replica.propose_expiry(part, cx, turn);
         }
         let bytes = keys.iter().map(|key| key.as_bytes().len()).sum();
-        self.merges.charge_proposal(bytes, cx.now.instant);
+        self.budget.merges.charge_proposal(bytes, cx.now.instant);
         self.log.note_accepted(bytes);
         self.replicas.mark_dirty(key.group);
     }

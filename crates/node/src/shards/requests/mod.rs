@@ -134,7 +134,7 @@ impl Shards {
 
     fn dispatch(&mut self, request: LocalRequest, cx: &Context, turn: &mut Turn) {
         let LocalRequest { group, waiter, request, confirmed_by } = request;
-        self.usage.note_arrived(&waiter, &request);
+        self.budget.note_arrived(&waiter, &request);
         let refusal = self.refusal_of_write(group, &request, waiter.terms.relief, cx);
         let Some(replica) = self.replicas.get_mut(&group) else {
             let detail = "the shard's replica left this node";
@@ -298,10 +298,12 @@ impl Shards {
         if self.store.disk.is_log_full() || (lacks_room && request.needs_room()) {
             return Some(Failure::not_applied(FailureReason::DiskFull, DISK_FULL));
         }
-        if request.prepare().is_some() && self.merges.refuses_prepare(replica, cx.now.instant) {
+        if request.prepare().is_some()
+            && self.budget.merges.refuses_prepare(replica, cx.now.instant)
+        {
             return Some(Failure::not_applied(FailureReason::Overloaded, MERGE_BACKLOG));
         }
-        self.usage.lack_of_memory(replica, request, &self.replicas, cx)
+        self.budget.lack_of_memory(replica, request, &self.replicas, cx)
     }
 
     /// Answers clients whose time ran out.

@@ -32,11 +32,15 @@ impl Shards {
             if self.write_batch.holds_writes(&self.log) {
                 return self.write_batch.defer(group);
             }
-            if !self.merges.admits_proposal() {
+            if !self.budget.merges.admits_proposal() {
                 replica.clients.clear_way_for_locks(cx.now.instant, turn);
             }
-            let Some(bytes_max) = self.room_for_proposal(&self.replicas[&group], cx) else {
-                self.usage.note_held_writes();
+            let leader = &self.replicas[&group];
+            let queued = self.queued_bytes();
+            let room =
+                self.budget.room_for_proposal(leader, &self.replicas, queued, &self.store, cx);
+            let Some(bytes_max) = room else {
+                self.budget.note_held_writes();
                 return self.write_batch.defer(group);
             };
             if !self.propose_entry(group, bytes_max, cx, turn) {
@@ -79,8 +83,8 @@ impl Shards {
         // The next prepare of their keys must not wait for the commit of decisions.
         let writes = requests - replica.clients.decisions_among(count);
         replica.clients.note_proposed(count, index, term, time, bytes);
-        self.usage.note_proposed(bytes);
-        self.merges.charge_proposal(bytes, cx.now.instant);
+        self.budget.note_proposed(bytes);
+        self.budget.merges.charge_proposal(bytes, cx.now.instant);
         self.log.note_proposal(bytes);
         self.write_batch.add(group, index, writes, bytes);
         self.fast_followers.note_writes(requests);
@@ -151,7 +155,7 @@ impl Shards {
         self.apply.release(bytes);
         self.store.checkpoints.note_applied(bytes);
         self.store.checkpoints.note_result(&applied, replica.applied().bytes());
-        self.merges.charge_rows(replica, &applied);
+        self.budget.merges.charge_rows(replica, &applied);
         let proposed_bytes = replica.clients.proposed_bytes();
         let was_restoring = replica.is_restoring();
         let has_opened = replica.applied().term() != term || was_restoring;
@@ -162,7 +166,7 @@ impl Shards {
         if applied.has_new_marker || has_opened || has_new_slots {
             replica.report_garbage(turn);
         }
-        self.usage.note_settled(proposed_bytes - replica.clients.proposed_bytes());
+        self.budget.note_settled(proposed_bytes - replica.clients.proposed_bytes());
         let may_free_keys = has_new_locks || has_new_slots || was_overdue;
         replica.wake(Wake::Applied { may_free_keys }, &mut self.scans, cx, turn);
         if replica.has_work() {

@@ -26,7 +26,7 @@ fn full_leader() -> TestShards {
     test.shards.apply.release(test.shards.apply.unapplied_bytes());
     test.cx.config.memory = MemoryBudget::of(4 << 20);
     test.shards.store.checkpoints.begin(Instant::ZERO);
-    test.shards.usage.count(&test.shards.replicas, &test.cx);
+    test.shards.budget.count(&test.shards.replicas, &test.cx);
     test
 }
 
@@ -81,11 +81,11 @@ fn idempotency_keys_are_refused_until_a_write_would_free_some() {
         test.shard().fake_applied(|result| {
             result.idempotency = IdempotencyUsage { bytes, frees_at, ..Default::default() }
         });
-        test.shards.usage.count(&test.shards.replicas, &test.cx);
+        test.shards.budget.count(&test.shards.replicas, &test.cx);
         let put = Mutation { request_id, ..Mutation::put(Key::new("k").expect("short"), "v") };
         let replica = &test.shards.replicas[&SHARD.group];
         test.shards
-            .usage
+            .budget
             .lack_of_memory(replica, &Request::Write(put), &test.shards.replicas, &test.cx)
             .is_some()
     };

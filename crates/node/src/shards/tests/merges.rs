@@ -117,7 +117,7 @@ fn replay_is_applied_at_once_and_only_later_rows_are_charged() {
             GroupApplied { applied: (LogIndex(9), START.1), ..GroupApplied::new(SHARD) };
         result.effort.extra_row_bytes = 50 << 20;
         test.shards.handle_store(StoreEvent::Applied(vec![result]), &test.cx, &mut test.turn);
-        test.shards.merges_awaited_for(test.cx.now.instant).is_none()
+        test.shards.budget.merges_awaited_for(test.cx.now.instant).is_none()
     });
     assert_eq!(has_room_after_rows, [true, false]);
 }
