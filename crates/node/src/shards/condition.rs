@@ -2,7 +2,8 @@
 
 use super::Shards;
 use super::budget::entries::QueuedBytes;
-use super::requests::lag::confirmed_at;
+use super::requests::expiry::Room;
+use super::requests::lag::{self, confirmed_at};
 use crate::shards::readiness::Readiness;
 use crate::turn::Context;
 use flotilla_control::Inventory;
@@ -22,6 +23,10 @@ impl Shards {
     /// Whether the log, the store and its merges keep up with the entries.
     pub(super) fn has_room(&self, cx: &Context) -> bool {
         self.budget.has_room(self.queued_bytes(), &self.store, cx)
+    }
+
+    pub(super) fn room_for_expiry(&self, cx: &Context) -> Room {
+        Room { may_delete: self.has_room(cx), is_store_stuck: self.store.is_stuck(cx) }
     }
 
     #[inline]
@@ -67,6 +72,11 @@ impl Shards {
             .values()
             .filter_map(|replica| replica.leader_node())
             .any(|node| cx.is_reachable(node))
+    }
+
+    /// Whether the replica here is a learner whose leader has gone silent.
+    pub(crate) fn has_silent_leader(&self, group: GroupId, cx: &Context) -> bool {
+        self.replicas.get(&group).is_some_and(|replica| lag::has_silent_leader(replica, cx))
     }
 
     /// `None` if no replica here has the data of a shard with slots.

@@ -5,7 +5,7 @@ use crate::shards::budget::{needed, purge};
 use crate::shards::databases::room::DiskUse;
 use crate::shards::repair::scrub::{ScrubAnswer, StepResult};
 use crate::shards::repair::{divergence, scrub, unsure};
-use crate::shards::requests::lag;
+use crate::shards::requests::{expiry, lag};
 use crate::shards::search;
 use crate::shards::snapshot::receiver;
 use crate::shards::snapshot::sender::ChunkAck;
@@ -17,7 +17,7 @@ use flotilla_protocol::databases::{Allowances, WaitCause};
 use flotilla_protocol::message::{LeaderCommits, PeerMessage, StandingQuestion};
 use flotilla_protocol::request::Reply;
 use flotilla_protocol::search::HoldId;
-use flotilla_state_machine::Scanned;
+use flotilla_state_machine::{ExpiredKeys, Scanned};
 use flotilla_types::{GroupId, IdMap, LogIndex, NodeId, ReplicaId, ReplicaKey, Space, Term};
 
 impl Shards {
@@ -330,6 +330,24 @@ impl Shards {
             self.replicas.get(&commit.group).is_some_and(|replica| !replica.group.is_asking())
         });
         lag::handle_commits(from, &commits, &mut self.replicas, cx, turn);
+    }
+
+    pub(super) fn handle_expired_found(
+        &mut self,
+        key: ReplicaKey,
+        found: Result<ExpiredKeys, String>,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
+        if let Err(detail) = &found {
+            self.repairs.handle_damaged_rows(key, detail, &mut self.replicas, cx, turn);
+        }
+        let room = self.room_for_expiry(cx);
+        let Shards { replicas, scans, .. } = self;
+        if let Some(bytes) = expiry::handle_found(key, found, replicas, scans, room, cx, turn) {
+            self.budget.merges.charge_proposal(bytes, cx.now.instant);
+            self.log.note_accepted(bytes);
+        }
     }
 
     pub(super) fn handle_persisted(&mut self, indexes: &IdMap<ReplicaKey, LogIndex>, cx: &Context) {

@@ -77,9 +77,9 @@ use replication::log_queue::LogQueue;
 use replication::store_state::StoreState;
 use replication::write_batch::WriteBatch;
 use requests::cursors::Cursors;
-use requests::lag;
 use requests::reads::Reads;
 use requests::scan::ScanParts;
+use requests::{expiry, lag};
 use snapshot::disk_space::Copies;
 use snapshot::sender::Transfers;
 use watch::Watches;
@@ -181,7 +181,8 @@ impl Shards {
         self.replace_dead_leaders(cx);
         self.expire_requests(cx, turn);
         self.watches.tick(&self.replicas, cx);
-        self.find_expired(cx, turn);
+        let room = self.room_for_expiry(cx);
+        expiry::find_expired(&mut self.replicas, room, cx, turn);
         self.databases.tick(
             &mut self.replicas,
             &mut self.scans,

@@ -8,10 +8,11 @@
 //! The shard's clock stands still without a leader. So after an election, a pause or a leap of the
 //! wall clock, reads wait until it has passed the deadlines of that time (decision 67).
 
-use crate::shards::Shards;
 use crate::shards::replica::Replica;
 use crate::shards::replica::leader::Leader;
+use crate::shards::replica::table::Replicas;
 use crate::shards::replica::waiting::Wake;
+use crate::shards::requests::scan::ScanParts;
 use crate::turn::effect::StoreJob;
 use crate::turn::{Context, Turn};
 use flotilla_state_machine::{ENTRY_KEYS_MAX, ExpiredKeys, GroupApplied, MutationBatch};
@@ -92,102 +93,108 @@ impl Expiry {
     }
 }
 
-impl Shards {
-    /// Asks the apply thread for the expired keys of the shards led here.
-    pub(in crate::shards) fn find_expired(&mut self, cx: &Context, turn: &mut Turn) {
-        let node_time = cx.time();
-        for replica in self.replicas.values_mut() {
-            replica.read_clock(node_time, cx);
-        }
-        let has_room = self.has_room(cx);
-        let step_ms = if self.store.is_stuck(cx) { STUCK_CLOCK_STEP_MS } else { CLOCK_STEP_MS };
-        self.replicas.update_each(|replica| {
-            if !replica.may_expire_keys(cx) {
-                return false;
-            }
-            let time = replica.time_at(node_time, cx);
-            let clock = replica.applied().clock();
-            let is_read_only = replica.is_read_only();
-            let Some(Leader { expiry, .. }) = &mut replica.leader else { return false };
-            let elapsed_ms = time.0.saturating_sub(clock.0);
-            let may_delete = has_room && !is_read_only;
-            let is_step_due = elapsed_ms >= step_ms || expiry.is_overdue(clock, time, cx);
-            if expiry.is_busy() || !(may_delete || is_step_due) {
-                return false;
-            }
-            let needs_steps = time > node_time && expiry.due.is_some();
-            if expiry.is_due(time.max(clock)) {
-                expiry.is_finding = true;
-                turn.effects.store.push(replica.search_job(time));
-            } else if needs_steps && elapsed_ms >= step_ms.max(AHEAD_CLOCK_STEP_MS) {
-                replica.propose_expiry(&[], cx, turn);
-                return true;
-            }
-            false
-        });
-    }
+/// Whether the node can take the entries that delete keys, or only those that advance clocks.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Room {
+    pub(crate) may_delete: bool,
+    pub(crate) is_store_stuck: bool,
+}
 
-    pub(in crate::shards) fn handle_expired_found(
-        &mut self,
-        key: ReplicaKey,
-        mut found: Result<ExpiredKeys, String>,
-        cx: &Context,
-        turn: &mut Turn,
-    ) {
-        if let Err(detail) = &found {
-            self.repairs.handle_damaged_rows(key, detail, &mut self.replicas, cx, turn);
-        }
-        let has_room = self.has_room(cx);
-        let Some(replica) = self.replicas.find_mut(key) else { return };
-        let is_read_only = replica.is_read_only();
-        let clock = replica.applied().clock();
-        let time = replica.time(cx);
-        let Some(Leader { expiry, searches, .. }) = &mut replica.leader else { return };
-        expiry.is_finding = false;
-        if let Ok(found) = &mut found {
-            turn.effects.due_hashes.append(&mut found.hashes);
-        }
-        let keys = match found {
-            Ok(found) if found.keys.is_empty() => {
-                expiry.due = found.next;
-                if !expiry.is_overdue(clock, time, cx) {
-                    if expiry.resumed_for(cx).is_some() {
-                        let cause = Wake::Applied { may_free_keys: true };
-                        replica.wake(cause, &mut self.scans, cx, turn);
-                        self.replicas.mark_dirty(key.group);
-                    }
-                    return;
-                }
-                // Reads need not wait for the rest of the search, or for locked keys.
-                Vec::new()
-            }
-            // Any entry advances the clock, so these keys can only wait if all of them do.
-            Ok(found) if found.keys.iter().all(|key| searches.hold.has_key(key)) => {
-                expiry.due = Some(Timestamp(0));
-                return;
-            }
-            _ if is_read_only => Vec::new(),
-            Ok(_) if !has_room => Vec::new(),
-            Ok(found) => found.keys,
-            // Another replica takes over.
-            Err(_) => {
-                expiry.due = None;
-                return;
-            }
-        };
-        // There may be more. The next tick asks again when these are deleted.
-        expiry.due = Some(Timestamp(0));
-        if keys.is_empty() {
-            replica.propose_expiry(&[], cx, turn);
-        }
-        for part in keys.chunks(ENTRY_KEYS_MAX) {
-            replica.propose_expiry(part, cx, turn);
-        }
-        let bytes = keys.iter().map(|key| key.as_bytes().len()).sum();
-        self.budget.merges.charge_proposal(bytes, cx.now.instant);
-        self.log.note_accepted(bytes);
-        self.replicas.mark_dirty(key.group);
+/// Asks the apply thread for the expired keys of the shards led here.
+pub(in crate::shards) fn find_expired(
+    replicas: &mut Replicas,
+    room: Room,
+    cx: &Context,
+    turn: &mut Turn,
+) {
+    let node_time = cx.time();
+    for replica in replicas.values_mut() {
+        replica.read_clock(node_time, cx);
     }
+    let step_ms = if room.is_store_stuck { STUCK_CLOCK_STEP_MS } else { CLOCK_STEP_MS };
+    replicas.update_each(|replica| {
+        if !replica.may_expire_keys(cx) {
+            return false;
+        }
+        let time = replica.time_at(node_time, cx);
+        let clock = replica.applied().clock();
+        let is_read_only = replica.is_read_only();
+        let Some(Leader { expiry, .. }) = &mut replica.leader else { return false };
+        let elapsed_ms = time.0.saturating_sub(clock.0);
+        let may_delete = room.may_delete && !is_read_only;
+        let is_step_due = elapsed_ms >= step_ms || expiry.is_overdue(clock, time, cx);
+        if expiry.is_busy() || !(may_delete || is_step_due) {
+            return false;
+        }
+        let needs_steps = time > node_time && expiry.due.is_some();
+        if expiry.is_due(time.max(clock)) {
+            expiry.is_finding = true;
+            turn.effects.store.push(replica.search_job(time));
+        } else if needs_steps && elapsed_ms >= step_ms.max(AHEAD_CLOCK_STEP_MS) {
+            replica.propose_expiry(&[], cx, turn);
+            return true;
+        }
+        false
+    });
+}
+
+/// Returns the bytes of the keys whose deletion it has proposed, if it has proposed an entry.
+pub(in crate::shards) fn handle_found(
+    key: ReplicaKey,
+    mut found: Result<ExpiredKeys, String>,
+    replicas: &mut Replicas,
+    scans: &mut ScanParts,
+    room: Room,
+    cx: &Context,
+    turn: &mut Turn,
+) -> Option<usize> {
+    let replica = replicas.find_mut(key)?;
+    let is_read_only = replica.is_read_only();
+    let clock = replica.applied().clock();
+    let time = replica.time(cx);
+    let Leader { expiry, searches, .. } = replica.leader.as_mut()?;
+    expiry.is_finding = false;
+    if let Ok(found) = &mut found {
+        turn.effects.due_hashes.append(&mut found.hashes);
+    }
+    let keys = match found {
+        Ok(found) if found.keys.is_empty() => {
+            expiry.due = found.next;
+            if !expiry.is_overdue(clock, time, cx) {
+                if expiry.resumed_for(cx).is_some() {
+                    let cause = Wake::Applied { may_free_keys: true };
+                    replica.wake(cause, scans, cx, turn);
+                    replicas.mark_dirty(key.group);
+                }
+                return None;
+            }
+            // Reads need not wait for the rest of the search, or for locked keys.
+            Vec::new()
+        }
+        // Any entry advances the clock, so these keys can only wait if all of them do.
+        Ok(found) if found.keys.iter().all(|key| searches.hold.has_key(key)) => {
+            expiry.due = Some(Timestamp(0));
+            return None;
+        }
+        _ if is_read_only => Vec::new(),
+        Ok(_) if !room.may_delete => Vec::new(),
+        Ok(found) => found.keys,
+        // Another replica takes over.
+        Err(_) => {
+            expiry.due = None;
+            return None;
+        }
+    };
+    // There may be more. The next tick asks again when these are deleted.
+    expiry.due = Some(Timestamp(0));
+    if keys.is_empty() {
+        replica.propose_expiry(&[], cx, turn);
+    }
+    for part in keys.chunks(ENTRY_KEYS_MAX) {
+        replica.propose_expiry(part, cx, turn);
+    }
+    replicas.mark_dirty(key.group);
+    Some(keys.iter().map(|key| key.as_bytes().len()).sum())
 }
 
 impl Replica {

@@ -11,12 +11,11 @@
 //! no later leader.
 
 use crate::cluster_health::TRANSITION_TIME;
-use crate::shards::Shards;
 use crate::shards::replica::Replica;
 use crate::shards::replica::table::Replicas;
 use crate::turn::{Context, Turn};
 use flotilla_protocol::message::{LeaderCommit, LeaderCommits, PeerMessage};
-use flotilla_types::{GroupId, IdMap, Instant, Key, LogIndex, NodeId, ReplicaId};
+use flotilla_types::{IdMap, Instant, Key, LogIndex, NodeId, ReplicaId};
 use std::time::Duration;
 
 /// How current a replica's data is.
@@ -45,15 +44,12 @@ impl Freshness {
     }
 }
 
-impl Shards {
-    /// Whether the replica here is a learner whose leader has gone silent. Unlike a voter, it has
-    /// no election timeout, so Raft still names that leader.
-    pub(crate) fn has_silent_leader(&self, group: GroupId, cx: &Context) -> bool {
-        let Some(replica) = self.replicas.get(&group) else { return false };
-        let is_learner = replica.group.membership().learners.contains_key(&replica.key().replica);
-        let heard = replica.freshness.leader_heard.max(cx.awake_since);
-        is_learner && cx.now.instant.saturating_since(heard) >= TRANSITION_TIME
-    }
+/// Whether the replica is a learner whose leader has gone silent. Unlike a voter, it has
+/// no election timeout, so Raft still names that leader.
+pub(crate) fn has_silent_leader(replica: &Replica, cx: &Context) -> bool {
+    let is_learner = replica.group.membership().learners.contains_key(&replica.key().replica);
+    let heard = replica.freshness.leader_heard.max(cx.awake_since);
+    is_learner && cx.now.instant.saturating_since(heard) >= TRANSITION_TIME
 }
 
 /// An upper bound of the age of a replica's data. A replica that has heard no leader since the
