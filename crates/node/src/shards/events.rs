@@ -7,7 +7,8 @@ use crate::shards::repair::scrub::{ScrubAnswer, StepResult};
 use crate::shards::repair::{divergence, scrub, unsure};
 use crate::shards::requests::{expiry, lag};
 use crate::shards::search;
-use crate::shards::snapshot::receiver;
+use crate::shards::snapshot::admission::Admission;
+use crate::shards::snapshot::receiver::{self, Chunk};
 use crate::shards::snapshot::sender::ChunkAck;
 use crate::turn::effect::{RangeJob, ReplyTo};
 use crate::turn::event::StoreEvent;
@@ -45,7 +46,7 @@ impl Shards {
                 turn,
             ),
             StoreEvent::SpaceMeasured { replica, space, old_rows } => {
-                self.handle_space_measured(replica, space, old_rows, cx, turn);
+                self.admission().handle_space_measured(replica, space, old_rows, cx, turn);
             }
             StoreEvent::SnapshotRows { replica, generation, accepted, is_disk_full } => {
                 if is_disk_full {
@@ -208,6 +209,31 @@ impl Shards {
 
     pub(crate) fn handle_disk_pace(&mut self, is_limit: bool) {
         self.write_batch.set_disk_is_limit(is_limit);
+    }
+
+    pub(crate) fn handle_snapshot_chunk(
+        &mut self,
+        node: NodeId,
+        message: PeerMessage,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
+        let PeerMessage::SnapshotChunk { group, from, to, transfer, number, bytes, finish, size } =
+            message
+        else {
+            return;
+        };
+        let key = ReplicaKey { group, replica: to };
+        let chunk = Chunk { from: node, transfer, number, bytes, finish };
+        if !self.ensure_replica(key, node, cx, turn) {
+            return chunk.refuse(group, turn);
+        }
+        self.admission().handle_chunk(key, from, chunk, size, cx, turn);
+    }
+
+    fn admission(&mut self) -> Admission<'_> {
+        let Shards { copies, replicas, repairs, store, .. } = self;
+        Admission { copies, replicas, repairs, store }
     }
 
     pub(crate) fn handle_snapshot_taken(

@@ -213,7 +213,7 @@ impl Shards {
     /// last confirmed that the control state here is the latest, if that is recent enough.
     pub(crate) fn reconcile(&mut self, confirmed: Option<Instant>, cx: &Context, turn: &mut Turn) {
         self.transfers.expire(&mut self.replicas, cx, turn);
-        self.review_copies(cx);
+        self.copies.review(&self.replicas, cx);
         self.outages.report(&self.replicas, cx, turn);
         requests::transactions::drive_transactions(&mut self.replicas, cx, turn);
         requests::sessions::sweep_sessions(&mut self.replicas, cx, turn);

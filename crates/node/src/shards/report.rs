@@ -69,7 +69,7 @@ impl Shards {
             sentinel: None,
             usage: self.databases.report(&self.replicas, cx),
             indexes: self.report_indexes(),
-            waiting_copies: self.waiting_copies(cx),
+            waiting_copies: self.copies.report(&self.replicas, &self.repairs, &self.store.disk, cx),
             has_damaged_table: self.has_damaged_table(),
             probes: cx.peers.probes(),
             unsure: self.unsure.report(&self.replicas, &self.repairs, cx),

@@ -3,40 +3,47 @@
 //! A first chunk with a size waits until the store has measured the disk. The rules of
 //! [`disk_space`](super::disk_space) then decide whether the copy begins.
 
-use super::disk_space::{Offer, Verdict};
+use super::disk_space::{Copies, Offer, Verdict};
 use super::receiver::{self, Chunk};
-use crate::shards::Shards;
+use crate::shards::repair::damage::Repairs;
 use crate::shards::replica::Replica;
+use crate::shards::replica::table::Replicas;
+use crate::shards::replication::disk::Disk;
+use crate::shards::replication::store_state::StoreState;
 use crate::turn::effect::{Notice, StoreJob};
 use crate::turn::{Context, Turn};
-use flotilla_protocol::copies::{OldRows, WaitingCopy};
+use flotilla_protocol::copies::{CopySize, OldRows, WaitingCopy};
 use flotilla_protocol::message::PeerMessage;
 use flotilla_storage::store::CopySpace;
-use flotilla_types::{ByteSize, GroupId, NodeId, ReplicaKey};
+use flotilla_types::{ByteSize, GroupId, ReplicaId, ReplicaKey};
 
-impl Shards {
-    pub(crate) fn handle_snapshot_chunk(
+/// The parts that an arriving chunk concerns.
+pub(in crate::shards) struct Admission<'a> {
+    pub(in crate::shards) copies: &'a mut Copies,
+    pub(in crate::shards) replicas: &'a mut Replicas,
+    pub(in crate::shards) repairs: &'a Repairs,
+    pub(in crate::shards) store: &'a mut StoreState,
+}
+
+impl Admission<'_> {
+    /// `size` is set in the first chunk of a shard.
+    pub(in crate::shards) fn handle_chunk(
         &mut self,
-        node: NodeId,
-        message: PeerMessage,
+        key: ReplicaKey,
+        sender: ReplicaId,
+        chunk: Chunk,
+        size: Option<CopySize>,
         cx: &Context,
         turn: &mut Turn,
     ) {
-        let PeerMessage::SnapshotChunk { group, from, to, transfer, number, bytes, finish, size } =
-            message
-        else {
-            return;
-        };
-        let key = ReplicaKey { group, replica: to };
-        let chunk = Chunk { from: node, transfer, number, bytes, finish };
-        if !self.ensure_replica(key, node, cx, turn) || !self.may_receive(key, &chunk, cx) {
-            return chunk.refuse(group, turn);
+        if !self.may_receive(key, &chunk, cx) {
+            return chunk.refuse(key.group, turn);
         }
-        let old = self.superseded_replica(group);
+        let old = superseded_replica(key.group, self.replicas, self.repairs);
         let Some(replica) = self.replicas.find_mut(key) else { return };
-        replica.note_sender(from, node);
+        replica.note_sender(sender, chunk.from);
         match size {
-            Some(size) if number == 0 => {
+            Some(size) if chunk.number == 0 => {
                 replica.receiver.hold_offer(chunk, size, turn);
                 turn.effects.store.push(StoreJob::MeasureSpace { replica: key, old });
             }
@@ -109,7 +116,7 @@ impl Shards {
         let is_ready =
             |replica: &Replica| !replica.group.is_asking() && !replica.receiver.is_installing();
         self.replicas.find(key).is_some_and(is_ready)
-            && (chunk.number > 0 || receiver::has_room_for_snapshot(key.group, &self.replicas, cx))
+            && (chunk.number > 0 || receiver::has_room_for_snapshot(key.group, self.replicas, cx))
     }
 
     fn store_chunk(&mut self, key: ReplicaKey, chunk: Chunk, cx: &Context, turn: &mut Turn) {
@@ -144,34 +151,46 @@ impl Shards {
         };
         replica.is_initialized() || is_successor()
     }
+}
 
-    /// The replica whose rows a snapshot of the group would supersede.
-    fn superseded_replica(&self, group: GroupId) -> Option<ReplicaKey> {
-        let running = self.replicas.get(&group).filter(|replica| replica.is_initialized());
-        running.map(Replica::key).or_else(|| self.repairs.largest_retired(group))
-    }
-
+impl Copies {
     /// Forgets the copies that are complete or no longer needed.
-    pub(in crate::shards) fn review_copies(&mut self, cx: &Context) {
-        self.copies.retain(|group, applied| {
+    pub(in crate::shards) fn review(&mut self, replicas: &Replicas, cx: &Context) {
+        self.retain(|group, applied| {
             let has_advanced = |replica: &Replica| {
                 replica.applied().index() > applied && !replica.receiver.is_receiving()
             };
             cx.control.groups.contains_key(&group)
-                && !self.replicas.get(&group).is_some_and(has_advanced)
+                && !replicas.get(&group).is_some_and(has_advanced)
         });
     }
 
-    pub(in crate::shards) fn waiting_copies(&self, cx: &Context) -> Vec<WaitingCopy> {
+    pub(in crate::shards) fn report(
+        &self,
+        replicas: &Replicas,
+        repairs: &Repairs,
+        disk: &Disk,
+        cx: &Context,
+    ) -> Vec<WaitingCopy> {
         let is_current = |(copy, free_bytes): &(WaitingCopy, u64)| {
-            if self.replicas.contains_key(&copy.group) {
-                let old = self.superseded_replica(copy.group).map(|key| key.replica);
+            if replicas.contains_key(&copy.group) {
+                let old = superseded_replica(copy.group, replicas, repairs).map(|key| key.replica);
                 return copy.old_rows.is_none_or(|rows| Some(rows.replica) == old);
             }
             // The planner has canceled the move, so no further offer measures the disk.
             let enough_bytes = free_bytes.saturating_add(copy.missing_bytes);
-            copy.old_rows.is_none() && self.store.disk.free_bytes() < Some(enough_bytes)
+            copy.old_rows.is_none() && disk.free_bytes() < Some(enough_bytes)
         };
-        self.copies.waiting(cx.now.instant).filter(is_current).map(|(copy, _)| copy).collect()
+        self.waiting(cx.now.instant).filter(is_current).map(|(copy, _)| copy).collect()
     }
+}
+
+/// The replica whose rows a snapshot of the group would supersede.
+fn superseded_replica(
+    group: GroupId,
+    replicas: &Replicas,
+    repairs: &Repairs,
+) -> Option<ReplicaKey> {
+    let running = replicas.get(&group).filter(|replica| replica.is_initialized());
+    running.map(Replica::key).or_else(|| repairs.largest_retired(group))
 }

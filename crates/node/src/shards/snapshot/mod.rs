@@ -1,6 +1,6 @@
 //! Snapshots for replicas that lack purged entries.
 
-mod admission;
+pub(crate) mod admission;
 pub(crate) mod disk_space;
 pub(crate) mod receiver;
 pub(crate) mod sender;

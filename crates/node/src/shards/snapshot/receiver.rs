@@ -87,7 +87,7 @@ pub(crate) struct Chunk {
 }
 
 impl Chunk {
-    pub(super) fn refuse(&self, group: GroupId, turn: &mut Turn) {
+    pub(crate) fn refuse(&self, group: GroupId, turn: &mut Turn) {
         let Chunk { from, transfer, number, .. } = *self;
         turn.send(from, PeerMessage::SnapshotTaken { group, transfer, number, accepted: false });
     }
