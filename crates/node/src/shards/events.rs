@@ -19,7 +19,7 @@ use flotilla_protocol::message::{LeaderCommits, PeerMessage, StandingQuestion};
 use flotilla_protocol::request::Reply;
 use flotilla_protocol::search::HoldId;
 use flotilla_state_machine::{ExpiredKeys, Scanned};
-use flotilla_types::{GroupId, IdMap, LogIndex, NodeId, ReplicaId, ReplicaKey, Space, Term};
+use flotilla_types::{Entry, GroupId, IdMap, LogIndex, NodeId, ReplicaId, ReplicaKey, Space, Term};
 
 impl Shards {
     /// Handles the result of a job of the apply thread.
@@ -184,6 +184,15 @@ impl Shards {
 
     pub(crate) fn handle_needed_entries(&mut self, groups: Vec<(GroupId, LogIndex)>, cx: &Context) {
         needed::handle_announcement(groups, &mut self.replicas, cx);
+    }
+
+    pub(crate) fn handle_log_read(
+        &mut self,
+        key: ReplicaKey,
+        entries: Result<Vec<Entry>, String>,
+        turn: &mut Turn,
+    ) {
+        self.log_reads.handle_read(key, entries, &mut self.replicas, &mut self.log, turn);
     }
 
     pub(crate) fn handle_log_disk_full(&mut self, turn: &mut Turn) {

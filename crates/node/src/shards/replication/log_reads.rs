@@ -1,6 +1,5 @@
 //! Reads evicted entries from the log, for followers that catch up (decision 88).
 
-use crate::shards::Shards;
 use crate::shards::budget::purge;
 use crate::shards::replica::table::Replicas;
 use crate::shards::replication::log_queue::LogQueue;
@@ -52,19 +51,18 @@ impl LogReads {
             false
         });
     }
-}
 
-impl Shards {
-    pub(crate) fn handle_log_read(
+    pub(crate) fn handle_read(
         &mut self,
         key: ReplicaKey,
         entries: Result<Vec<Entry>, String>,
+        replicas: &mut Replicas,
+        log: &mut LogQueue,
         turn: &mut Turn,
     ) {
-        let reads = &mut self.log_reads;
-        let read = reads.running.remove(&key.group).expect("each read ends once");
-        let failures = reads.failures.remove(&key).unwrap_or(0) + 1;
-        let Some(replica) = self.replicas.find_mut(key) else { return };
+        let read = self.running.remove(&key.group).expect("each read ends once");
+        let failures = self.failures.remove(&key).unwrap_or(0) + 1;
+        let Some(replica) = replicas.find_mut(key) else { return };
         match entries {
             Ok(entries) => {
                 turn.stats.log_read_bytes += read.bytes as u64;
@@ -72,14 +70,14 @@ impl Shards {
             }
             // The follower's next answer asks for them again.
             Err(_) if failures < FAILURES_MAX => {
-                reads.failures.insert(key, failures);
+                self.failures.insert(key, failures);
             }
             Err(error) => {
                 let line = format!("cannot read the log, so a follower gets a snapshot: {error}");
                 turn.notify(Notice::error(line).of_replica(key));
-                purge::purge(replica, replica.group.last_evicted(), &mut self.log);
+                purge::purge(replica, replica.group.last_evicted(), log);
             }
         }
-        self.replicas.mark_dirty(key.group);
+        replicas.mark_dirty(key.group);
     }
 }
