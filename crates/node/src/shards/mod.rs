@@ -218,7 +218,7 @@ impl Shards {
         requests::transactions::drive_transactions(&mut self.replicas, cx, turn);
         requests::sessions::sweep_sessions(&mut self.replicas, cx, turn);
         self.hand_overs.begin_unless_fit(&mut self.replicas, &self.transfers, cx);
-        if self.store_first_growth(cx, turn) {
+        if self.first_growth.ensure_stored(&self.replicas, &mut self.store, cx, turn) {
             membership::reconcile_members(
                 confirmed,
                 &mut self.replicas,
