@@ -3,6 +3,7 @@
 use super::Shards;
 use crate::shards::budget::{needed, purge};
 use crate::shards::databases::room::DiskUse;
+use crate::shards::leadership::election;
 use crate::shards::repair::scrub::{ScrubAnswer, StepResult};
 use crate::shards::repair::{divergence, scrub, unsure};
 use crate::shards::requests::{expiry, lag};
@@ -173,6 +174,24 @@ impl Shards {
             );
         }
         self.scans.finish(part, scanned, turn);
+    }
+
+    pub(crate) fn handle_link_up(&mut self, peer: NodeId) {
+        election::handle_link_up(peer, &mut self.replicas);
+    }
+
+    /// `refused`: the peer's process has ended.
+    pub(crate) fn handle_link_down(
+        &mut self,
+        peer: NodeId,
+        refused: bool,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
+        self.transfers.drop_to(peer, &mut self.replicas, turn);
+        self.scans.drop_for(peer);
+        self.fast_followers.send_deferred(&mut self.replicas);
+        election::handle_link_down(peer, refused, &mut self.replicas, cx, turn);
     }
 
     /// The link to another node was full or down, so the append is lost.

@@ -60,6 +60,7 @@ use bytes::Bytes;
 use flotilla_control::ControlCommand;
 use flotilla_storage::log::LogRecord;
 use flotilla_types::{GroupId, Instant, LogIndex, Rng, Term};
+use leadership::election::{self, Ticks};
 use leadership::hand_over::HandOvers;
 use leadership::outages::Outages;
 use leadership::{hand_over, membership};
@@ -110,7 +111,7 @@ pub(crate) struct Shards {
     indexing: indexes::Indexing,
     hand_overs: HandOvers,
     outages: Outages,
-    ticks: usize,
+    ticks: Ticks,
     store: StoreState,
     budget: Budget,
     readiness: Readiness,
@@ -161,7 +162,7 @@ impl Shards {
 
     /// `missed`: ticks before this one that the idle node slept through.
     pub(crate) fn tick(&mut self, missed: usize, cx: &Context, turn: &mut Turn) {
-        self.ticks += missed + 1;
+        self.ticks.add(missed + 1);
         self.write_batch.release(&mut self.replicas);
         self.budget.count(&self.replicas, cx);
 
@@ -171,14 +172,14 @@ impl Shards {
             self.fast_followers.send_deferred(&mut self.replicas);
         }
         self.unsure.tick(&mut self.replicas, &self.repairs, &mut self.log, cx, turn);
-        self.tick_replicas(missed, cx);
+        election::tick_replicas(missed, &mut self.replicas, cx);
         if self.is_heartbeat_tick(cx) {
             lag::send_commits(&mut self.replicas, cx, turn);
             budget::needed::announce(&self.replicas, &self.transfers, cx, turn);
         }
         self.readiness = self.readiness.current(&self.replicas, cx);
         self.apply.release_all();
-        self.replace_dead_leaders(cx);
+        election::replace_dead_leaders(&mut self.replicas, cx);
         self.expire_requests(cx, turn);
         self.watches.tick(&self.replicas, cx);
         let room = self.room_for_expiry(cx);
@@ -207,6 +208,22 @@ impl Shards {
             self.store.continue_sweep(turn);
         }
         self.store.checkpoints.begin_if_due(&self.store.disk, cx, turn);
+    }
+
+    /// Gives the ticks that a slow node has dropped to the replicas that are cut off.
+    pub(crate) fn make_up_ticks(&mut self, count: usize, cx: &Context) {
+        election::make_up_ticks(count, &mut self.replicas, cx);
+    }
+
+    /// Whether the groups led here send their heartbeats in this tick. Other regular messages then
+    /// need no wake-up of their own.
+    pub(crate) fn is_heartbeat_tick(&self, cx: &Context) -> bool {
+        self.ticks.is_heartbeat(cx)
+    }
+
+    /// The ticks that an idle node may sleep through.
+    pub(crate) fn idle_ticks(&self, cx: &Context) -> usize {
+        self.ticks.idle(&self.replicas, cx)
     }
 
     /// Moves the groups towards their desired state. `confirmed` is when the control group's leader

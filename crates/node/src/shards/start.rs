@@ -50,7 +50,7 @@ impl Shards {
             indexing: Default::default(),
             hand_overs: HandOvers::default(),
             outages: Outages::default(),
-            ticks: 0,
+            ticks: Default::default(),
             store: StoreState::new(cx.now.instant),
             budget: Budget::default(),
             fast_followers: Default::default(),

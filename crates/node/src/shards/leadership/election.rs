@@ -1,16 +1,57 @@
-//! Drives Raft's timers, replaces dead leaders early, and reacts to changes of the leader.
+//! Drives Raft's timers, and replaces dead leaders early.
 
-use crate::shards::Shards;
 use crate::shards::replica::Replica;
-use crate::shards::replica::waiting::Wake;
-use crate::turn::effect::Notice;
-use crate::turn::{Context, Fitness, FollowUp, Turn};
+use crate::shards::replica::table::Replicas;
+use crate::turn::{Context, Fitness, Turn};
 use flotilla_consensus::RaftRole;
 use flotilla_types::failure_detection::TICK;
 use flotilla_types::{GroupId, NodeId, Timestamp};
 
 /// A node does not sleep if a key expires within this time.
 const EXPIRY_SOON_MS: u64 = 1_000;
+
+/// The ticks of this node, which give all its groups the same time for their heartbeats.
+#[derive(Debug, Default)]
+pub(crate) struct Ticks {
+    count: usize,
+}
+
+impl Ticks {
+    pub(crate) fn add(&mut self, count: usize) {
+        self.count += count;
+    }
+
+    /// Whether the groups led here send their heartbeats in this tick.
+    pub(crate) fn is_heartbeat(&self, cx: &Context) -> bool {
+        self.count.is_multiple_of(cx.config.group.heartbeat_ticks)
+    }
+
+    /// Zero in the tick of the heartbeats.
+    pub(crate) fn until_heartbeat(&self, cx: &Context) -> usize {
+        let interval = cx.config.group.heartbeat_ticks;
+        (interval - self.count % interval) % interval
+    }
+
+    /// The ticks that an idle node may sleep through: those before the next heartbeat, if all is
+    /// well and no key expires.
+    pub(crate) fn idle(&self, replicas: &Replicas, cx: &Context) -> usize {
+        let interval = cx.config.group.heartbeat_ticks;
+        let soon = Timestamp(cx.time().0.saturating_add(EXPIRY_SOON_MS));
+        let expires = |replica: &Replica| {
+            let Some(leader) = &replica.leader else { return false };
+            replica.key().group != GroupId::CONTROL
+                && leader.expiry.is_due(soon.max(replica.applied().clock()))
+        };
+        let needs_ticks = replicas
+            .values()
+            .any(|replica| replica.election.leaderless_since().is_some() || expires(replica));
+        if needs_ticks || cx.peers.degraded(cx.me, cx.now.instant).is_some() {
+            0
+        } else {
+            interval - 1 - self.count % interval
+        }
+    }
+}
 
 impl Replica {
     /// To the farthest member that is reachable.
@@ -59,184 +100,105 @@ impl Replica {
     }
 }
 
-impl Shards {
-    /// Starts or ends the leader's work on this node if the group's leader has changed.
-    pub(in crate::shards) fn handle_leader_change(
-        &mut self,
-        group: GroupId,
-        cx: &Context,
-        turn: &mut Turn,
-    ) {
-        let me = cx.me;
-        let Some(replica) = self.replicas.get_mut(&group) else { return };
+/// Followers do not wait for a leader whose process has ended. They forget it, and one of them
+/// campaigns, a different one for each group. The others follow if it does not, or if it lacks
+/// their entries. Pre-votes and votes decide as always.
+pub(crate) fn replace_dead_leaders(replicas: &mut Replicas, cx: &Context) {
+    let me = cx.me;
+    replicas.update_each(|replica| {
+        if !replica.election.is_campaign_due(cx.now.instant) {
+            return false;
+        }
+        let is_chosen = match replica.forget_dead_leader(cx) {
+            Some(lost) => {
+                let is_chosen = replica.choose_candidate(lost, cx) == Some(me);
+                if !is_chosen {
+                    replica.group.stand_by();
+                }
+                is_chosen
+            }
+            // Its last attempt had no result. Without a quorum, the election timeout follows.
+            None => replica.election.may_repeat_campaign(cx.now.instant),
+        };
+        if is_chosen && replica.group.role() != RaftRole::Candidate {
+            replica.group.campaign();
+            replica.update_role(cx);
+            replica.election.campaign_after_grace(cx.now.instant);
+        }
+        true
+    });
+}
+
+/// One tick for each replica. They campaign later if a fitter node can lead.
+pub(crate) fn tick_replicas(missed: usize, replicas: &mut Replicas, cx: &Context) {
+    let own = cx.fitness(cx.me);
+    let is_far = cx.peers.latency_max() >= TICK;
+    replicas.update_each(|replica| {
+        let yields = replica.has_fitter_voter(own, cx);
+        replica.group.set_round_trip_ticks(if is_far { replica.round_trip_ticks(cx) } else { 0 });
+        replica.group.add_missed_ticks(missed);
+        match &mut replica.leader {
+            Some(leader) if leader.ticks_to_skip > 0 => leader.ticks_to_skip -= 1,
+            _ if yields => replica.group.tick_patiently(),
+            _ => replica.group.tick(),
+        }
         replica.update_role(cx);
-        let leader = if replica.is_leader() { Some(me) } else { replica.leader_node() };
-        let before = replica.election.leader();
-        let has_begun = replica.election.observe(leader, replica.group.role(), cx.now.instant);
-        turn.stats.elections_begun += u64::from(has_begun);
-        if leader == before {
-            return;
-        }
-        turn.stats.leader_changes += u64::from(leader.is_some());
-        let term = replica.group.term();
-        let line = match leader {
-            Some(node) => format!("{} leads {group} in {term}", cx.control.name_of(node)),
-            None => format!("{group} has no leader in {term}"),
-        };
-        turn.notify(Notice::debug(line).of_replica(replica.key()));
-        if let Some(elected) = &mut replica.leader {
-            // The heartbeats of all groups go out in the same tick, which saves frames and
-            // wake-ups.
-            let interval = cx.config.group.heartbeat_ticks;
-            elected.ticks_to_skip = (interval - self.ticks % interval) % interval;
-            // Clients wait for the entries that it has gathered as a follower.
-            self.apply.release_all();
-            turn.stats.elections_won += 1;
-        } else if before == Some(me) {
-            replica.wake(Wake::LeadershipLost, &mut self.scans, cx, turn);
-            self.reads.route_all(group, &mut self.replicas, &mut self.scans, turn);
-            self.transfers.drop_of(group, &mut self.replicas, turn);
-            self.watches.wake_shard(group, &self.replicas);
-        }
-        if leader.is_some() {
-            turn.follow_ups.push(FollowUp::LeaderFound(group));
-        }
-    }
+        replica.has_work()
+    });
+}
 
-    /// Followers do not wait for a leader whose process has ended. They forget it, and one of them
-    /// campaigns, a different one for each group. The others follow if it does not, or if it lacks
-    /// their entries. Pre-votes and votes decide as always.
-    pub(in crate::shards) fn replace_dead_leaders(&mut self, cx: &Context) {
-        let me = cx.me;
-        self.replicas.update_each(|replica| {
-            if !replica.election.is_campaign_due(cx.now.instant) {
-                return false;
-            }
-            let is_chosen = match replica.forget_dead_leader(cx) {
-                Some(lost) => {
-                    let is_chosen = replica.choose_candidate(lost, cx) == Some(me);
-                    if !is_chosen {
-                        replica.group.stand_by();
-                    }
-                    is_chosen
-                }
-                // Its last attempt had no result. Without a quorum, the election timeout follows.
-                None => replica.election.may_repeat_campaign(cx.now.instant),
-            };
-            if is_chosen && replica.group.role() != RaftRole::Candidate {
-                replica.group.campaign();
-                replica.update_role(cx);
-                replica.election.campaign_after_grace(cx.now.instant);
-            }
-            true
-        });
-    }
-
-    /// Whether the groups led here send their heartbeats in this tick. Other regular messages then
-    /// need no wake-up of their own.
-    pub(crate) fn is_heartbeat_tick(&self, cx: &Context) -> bool {
-        self.ticks.is_multiple_of(cx.config.group.heartbeat_ticks)
-    }
-
-    /// The ticks that an idle node may sleep through: those before the next heartbeat, if all is
-    /// well and no key expires.
-    pub(crate) fn idle_ticks(&self, cx: &Context) -> usize {
-        let interval = cx.config.group.heartbeat_ticks;
-        let soon = Timestamp(cx.time().0.saturating_add(EXPIRY_SOON_MS));
-        let expires = |replica: &Replica| {
-            let Some(leader) = &replica.leader else { return false };
-            replica.key().group != GroupId::CONTROL
-                && leader.expiry.is_due(soon.max(replica.applied().clock()))
-        };
-        let needs_ticks = self
-            .replicas
-            .values()
-            .any(|replica| replica.election.leaderless_since().is_some() || expires(replica));
-        if needs_ticks || cx.peers.degraded(cx.me, cx.now.instant).is_some() {
-            0
-        } else {
-            interval - 1 - self.ticks % interval
+/// A node with slow turns drops ticks, which stretches its timeouts. That must not delay an
+/// election, which may need its vote, or wait for it to step down. So replicas that are cut off
+/// get these ticks.
+pub(crate) fn make_up_ticks(count: usize, replicas: &mut Replicas, cx: &Context) {
+    let own = cx.fitness(cx.me);
+    replicas.update_each(|replica| {
+        if !replica.is_cut_off(cx) {
+            return false;
         }
-    }
-
-    /// One tick for each replica. They campaign later if a fitter node can lead.
-    pub(in crate::shards) fn tick_replicas(&mut self, missed: usize, cx: &Context) {
-        let own = cx.fitness(cx.me);
-        let is_far = cx.peers.latency_max() >= TICK;
-        self.replicas.update_each(|replica| {
-            let yields = replica.has_fitter_voter(own, cx);
-            replica.group.set_round_trip_ticks(if is_far {
-                replica.round_trip_ticks(cx)
+        let role = replica.group.role();
+        let yields = replica.has_fitter_voter(own, cx);
+        for _ in 0..count {
+            if yields {
+                replica.group.tick_patiently()
             } else {
-                0
-            });
-            replica.group.add_missed_ticks(missed);
-            match &mut replica.leader {
-                Some(leader) if leader.ticks_to_skip > 0 => leader.ticks_to_skip -= 1,
-                _ if yields => replica.group.tick_patiently(),
-                _ => replica.group.tick(),
+                replica.group.tick()
             }
-            replica.update_role(cx);
-            replica.has_work()
-        });
-    }
-
-    /// A node with slow turns drops ticks, which stretches its timeouts. That must not delay an
-    /// election, which may need its vote, or wait for it to step down. So replicas that are cut off
-    /// get these ticks.
-    pub(crate) fn make_up_ticks(&mut self, count: usize, cx: &Context) {
-        let own = cx.fitness(cx.me);
-        self.replicas.update_each(|replica| {
-            if !replica.is_cut_off(cx) {
-                return false;
-            }
-            let role = replica.group.role();
-            let yields = replica.has_fitter_voter(own, cx);
-            for _ in 0..count {
-                if yields {
-                    replica.group.tick_patiently()
-                } else {
-                    replica.group.tick()
-                }
-                if replica.group.role() != role {
-                    break;
-                }
-            }
-            replica.update_role(cx);
-            replica.has_work()
-        });
-    }
-
-    pub(crate) fn handle_link_up(&mut self, peer: NodeId) {
-        for replica in self.replicas.values_mut() {
-            if replica.leader_node() == Some(peer) {
-                replica.election.cancel_campaign();
+            if replica.group.role() != role {
+                break;
             }
         }
-    }
+        replica.update_role(cx);
+        replica.has_work()
+    });
+}
 
-    /// `refused`: the peer's process has ended.
-    pub(crate) fn handle_link_down(
-        &mut self,
-        peer: NodeId,
-        refused: bool,
-        cx: &Context,
-        turn: &mut Turn,
-    ) {
-        self.transfers.drop_to(peer, &mut self.replicas, turn);
-        self.scans.drop_for(peer);
-        self.fast_followers.send_deferred(&mut self.replicas);
-        for replica in self.replicas.values_mut() {
-            replica.waiting.handle_link_down(peer, turn);
-            if let Some(there) = replica.group.membership().replica_on(peer)
-                && replica.is_leader()
-            {
-                replica.group.report_unreachable(there);
-                replica.group.abandon_transfer_to(there);
-            }
-            if refused && replica.leader_node() == Some(peer) {
-                replica.election.campaign_after_grace(cx.now.instant);
-            }
+pub(crate) fn handle_link_up(peer: NodeId, replicas: &mut Replicas) {
+    for replica in replicas.values_mut() {
+        if replica.leader_node() == Some(peer) {
+            replica.election.cancel_campaign();
+        }
+    }
+}
+
+/// `refused`: the peer's process has ended.
+pub(crate) fn handle_link_down(
+    peer: NodeId,
+    refused: bool,
+    replicas: &mut Replicas,
+    cx: &Context,
+    turn: &mut Turn,
+) {
+    for replica in replicas.values_mut() {
+        replica.waiting.handle_link_down(peer, turn);
+        if let Some(there) = replica.group.membership().replica_on(peer)
+            && replica.is_leader()
+        {
+            replica.group.report_unreachable(there);
+            replica.group.abandon_transfer_to(there);
+        }
+        if refused && replica.leader_node() == Some(peer) {
+            replica.election.campaign_after_grace(cx.now.instant);
         }
     }
 }

@@ -1,6 +1,6 @@
 //! The leaders and the members of the groups with a replica on this node.
 
-mod election;
+pub(super) mod election;
 pub(super) mod hand_over;
 pub(super) mod membership;
 pub(super) mod outages;

@@ -10,6 +10,7 @@ use crate::shards::Shards;
 use crate::shards::budget::entries::{self, Content, WaitingAppend};
 use crate::shards::replica::Replica;
 use crate::shards::replica::leader::Heard;
+use crate::shards::replica::waiting::Wake;
 use crate::shards::snapshot::receiver::{Install, Received};
 use crate::turn::effect::{Notice, NoticeKind};
 use crate::turn::{Context, ControlApplied, FollowUp, Turn};
@@ -296,6 +297,48 @@ impl Shards {
         }
         if replica.has_work() {
             self.replicas.mark_dirty(group);
+        }
+    }
+
+    /// Starts or ends the leader's work on this node if the group's leader has changed.
+    pub(in crate::shards) fn handle_leader_change(
+        &mut self,
+        group: GroupId,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
+        let me = cx.me;
+        let Some(replica) = self.replicas.get_mut(&group) else { return };
+        replica.update_role(cx);
+        let leader = if replica.is_leader() { Some(me) } else { replica.leader_node() };
+        let before = replica.election.leader();
+        let has_begun = replica.election.observe(leader, replica.group.role(), cx.now.instant);
+        turn.stats.elections_begun += u64::from(has_begun);
+        if leader == before {
+            return;
+        }
+        turn.stats.leader_changes += u64::from(leader.is_some());
+        let term = replica.group.term();
+        let line = match leader {
+            Some(node) => format!("{} leads {group} in {term}", cx.control.name_of(node)),
+            None => format!("{group} has no leader in {term}"),
+        };
+        turn.notify(Notice::debug(line).of_replica(replica.key()));
+        if let Some(elected) = &mut replica.leader {
+            // The heartbeats of all groups go out in the same tick, which saves frames and
+            // wake-ups.
+            elected.ticks_to_skip = self.ticks.until_heartbeat(cx);
+            // Clients wait for the entries that it has gathered as a follower.
+            self.apply.release_all();
+            turn.stats.elections_won += 1;
+        } else if before == Some(me) {
+            replica.wake(Wake::LeadershipLost, &mut self.scans, cx, turn);
+            self.reads.route_all(group, &mut self.replicas, &mut self.scans, turn);
+            self.transfers.drop_of(group, &mut self.replicas, turn);
+            self.watches.wake_shard(group, &self.replicas);
+        }
+        if leader.is_some() {
+            turn.follow_ups.push(FollowUp::LeaderFound(group));
         }
     }
 
