@@ -1,16 +1,28 @@
 //! The replicas on this node.
 //!
 //! [`Shards`] owns the replicas and a part for each job. A part has private state, and gets the
-//! replicas and the other parts that it needs as arguments. Only the paths through many parts are
-//! methods of `Shards`: requests, Raft, elections, and adding or removing a replica.
+//! replicas and the other parts that it needs as arguments. It never names `Shards`.
+//!
+//! Only these modules have methods of `Shards`. They pass events to the parts, read them for the
+//! node, or follow a path through many of them:
+//!
+//! | Module | Content |
+//! |---|---|
+//! | `start`, `lifecycle` | create the replicas from log and store; add and remove them later |
+//! | `replacement` | stops, retires and recovers replicas |
+//! | `events` | passes messages and the results of threads to the parts |
+//! | `requests`, `requests::writes` | the path of a request: to its replica, an entry, and back |
+//! | `replication::raft` | the path of an entry: to the log, to the followers and to the store |
+//! | `condition`, `executor` | answer the questions of the node and of its executor |
+//! | `report`, `stats` | the replicas as other nodes, the status and the metrics see them |
+//!
+//! The parts:
 //!
 //! | Module | Content |
 //! |---|---|
 //! | `replica` | one member of a Raft group, and the clients that wait for it |
-//! | `start`, `lifecycle` | create the replicas from log and store; add and remove them later |
-//! | `events`, `condition` | pass events to the parts, and answer the questions of the node |
-//! | `requests` | reads, writes, scans and expiry |
-//! | `replication` | the path of an entry: to the log, to the followers and to the store |
+//! | `requests` | reads, scans, cursors, sessions and expiry |
+//! | `replication` | the queues of the log and the store, checkpoints, and the state of the disk |
 //! | `budget` | keeps entries and waiting requests within their shares of the memory |
 //! | `databases` | the sizes of databases, quotas, and the evictions of caches |
 //! | `leadership` | elections, and the desired members and leader of each group |
@@ -19,9 +31,8 @@
 //! | `watch` | recent changes, and the requests that read them |
 //! | `search` | the views of searches, and the writers that they hold back |
 //! | `indexes` | keeps the index rows of the shards led here up to date |
-//! | `repair`, `replacement` | find damaged replicas; stop, retire and recover them |
+//! | `repair` | finds damaged replicas, and decides how they are repaired |
 //! | `readiness` | whether the replicas have caught up after a start |
-//! | `report`, `stats` | the replicas as other nodes, the status and the metrics see them |
 
 mod budget;
 mod condition;
