@@ -7,7 +7,7 @@
 use flotilla_api::redis::Value;
 use flotilla_lua::COMPILE_ERROR;
 
-pub(crate) const TRY_AGAIN: &str = "TRYAGAIN";
+const TRY_AGAIN: &str = "TRYAGAIN";
 pub(crate) const WRONG_TYPE: &str = "WRONGTYPE";
 pub(crate) const NO_SUCH_KEY: &str = "no such key";
 pub(crate) const ALREADY_EXISTS: &str = "already exists";
@@ -58,7 +58,7 @@ impl ErrorKind {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{CallReply, MemoryStore, Stop};
+    use crate::{MemoryStore, Stop};
     use flotilla_types::Key;
 
     #[test]
@@ -84,16 +84,6 @@ mod tests {
         assert_eq!(ErrorKind::of(&Value::error("reached lua stack limit")), None);
         store.limits.reply_bytes_max = 1;
         assert_eq!(ErrorKind::of(&store.run("LRANGE list 0 -1")), Some(ErrorKind::Limit));
-    }
-
-    #[test]
-    fn call_whose_receipt_exists_may_be_repeated() {
-        let mut store = MemoryStore::default();
-        store.run("SET receipt taken");
-        let mut request = store.request(vec![MemoryStore::words("RPUSH list a")]);
-        request.receipt = Key::new("receipt").ok();
-        let CallReply::Refused(error) = store.call(&request) else { panic!("the call ran") };
-        assert_eq!(ErrorKind::of(&error), Some(ErrorKind::TryAgain));
     }
 
     #[test]

@@ -47,7 +47,7 @@ mod tree;
 
 pub use arguments::Limits;
 pub use blocking::{Awaited, Blocking};
-pub use context::{Context, Receipt, ReceiptId, Row, Stop, damage_text};
+pub use context::{Context, Row, Stop, damage_text};
 pub use error_kind::ErrorKind;
 pub use events::{Event, EventRecord};
 pub use families::operator::{

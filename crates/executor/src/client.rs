@@ -46,7 +46,6 @@ fn routed(request: &CallRequest, may_take_items: bool) -> TypedRequest<Bytes> {
         may_take_items,
         ticket_key,
         was_held_up: request.was_held_up,
-        has_receipt: request.receipt.is_some(),
         ..Terms::default()
     })
 }

@@ -8,7 +8,6 @@
 //! |---|---|
 //! | `client`, `read` | on the client's node: sends a call; runs one that only reads |
 //! | `large_strings` | also there: reads a part of a string without fetching all of it |
-//! | `receipt` | also there: recovers the reply of a call at format level 2 |
 //! | `host`, `stats` | the interface between an executor and its node |
 //! | `scheduler` | queues calls, runs them in passes, and commits their batches |
 //! | `fetch`, `reservation` | gets rows from their leaders; keeps other writers away from them |
@@ -25,7 +24,6 @@ mod listing;
 mod pools;
 mod purger;
 mod read;
-mod receipt;
 mod reservation;
 mod scheduler;
 mod stats;
@@ -40,6 +38,5 @@ pub use host::{Host, Options};
 pub use large_strings::fetch_limit;
 pub use purger::purge;
 pub use read::{read, read_with};
-pub use receipt::call_with_receipt;
 pub use scheduler::{Executor, SharedState, SlowResult, SlowRun};
 pub use stats::Stats;

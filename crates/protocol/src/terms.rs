@@ -23,8 +23,6 @@ pub struct Terms {
     /// The sender of the transaction has another way to read larger values. So the coordinator
     /// gives them no more space than this, and fails it as too large instead.
     pub value_bytes_max: Option<u32>,
-    /// Whether the sender of the call finds out an unknown outcome.
-    pub has_receipt: bool,
     /// Whether the reply to the call may contain removed items.
     pub may_take_items: bool,
     /// Set if the call is routed to a home. It then has its ticket in the shard of this key, and
@@ -75,7 +73,6 @@ static NO_TERMS: Terms = Terms {
     relief: Relief::None,
     is_try: false,
     value_bytes_max: None,
-    has_receipt: false,
     may_take_items: false,
     ticket_key: None,
     was_held_up: false,

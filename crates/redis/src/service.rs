@@ -149,9 +149,4 @@ impl Service {
     pub(crate) fn command_bytes_max(&self) -> usize {
         self.settings().command_bytes_max
     }
-
-    pub(crate) fn random_id(&self) -> u128 {
-        let mut rng = self.rng.borrow_mut();
-        (u128::from(rng.next_u64()) << 64) | u128::from(rng.next_u64())
-    }
 }

@@ -55,7 +55,6 @@ fn first_seed(fault: PlantedFault) -> u64 {
         PlantedFault::ReadAnsweredByEarlierRound => 12,
         PlantedFault::ReadFromFormerLeader => 1,
         PlantedFault::ReadOvertakesWrite => 1,
-        PlantedFault::ReceiptNotChecked => 38,
         PlantedFault::RefusedDeleteDeletes => 2,
         PlantedFault::RelayNeedsReplica => 1,
         PlantedFault::ReleaseIgnoresLocks => 19,

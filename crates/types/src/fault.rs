@@ -165,8 +165,6 @@ crate::listed_enum! {
         WatchWithoutList,
         /// A key is no longer ready after a try that failed.
         KeyNotReadyAfterFailedTry,
-        /// A pop does not check that its receipt is absent.
-        ReceiptNotChecked,
         /// A message is published before the rest of its call commits.
         MessageBeforeCommit,
         /// Reservations follow neither their ages nor the order of shards.

@@ -17,7 +17,8 @@ pub enum Purpose {
     /// A marker for the pages of a deleted collection.
     Garbage = 2,
     Script = 3,
-    /// The reply to a pop or a `MULTI`.
+    /// A commit locks such a key to keep a reply in a shard where it has no other key. It writes
+    /// no row, but stores and backups can contain such rows, which expire within a year.
     Receipt = 4,
     /// A published message.
     Message = 5,

@@ -161,9 +161,6 @@ impl Context<'_> {
         if has_written {
             self.check_reply_of_write(&reply, bytes)?;
         }
-        if has_written && let Some(key) = &request.receipt {
-            self.write_receipt(key, &reply, bytes)?;
-        }
         Ok(reply)
     }
 

@@ -7,14 +7,12 @@ mod internal_rows;
 mod listing;
 mod memory;
 mod operations;
-mod receipt;
 mod rows;
 mod stop;
 #[cfg(test)]
 mod tests;
 mod timer;
 
-pub use receipt::{Receipt, ReceiptId};
 pub use rows::Row;
 pub use stop::{Stop, damage_text};
 pub(crate) use timer::Timer;

@@ -26,6 +26,8 @@ const FORMAT_SIGNED: u8 = 4;
 /// Begins a call from a node of 0.7 with the libraries of its functions, which are ignored. These
 /// follow, and then a call of a lower format.
 const FORMAT_WITH_FUNCTIONS: u8 = 3;
+/// The only valid value of the byte before the waiting time.
+const RESERVED: u8 = 0;
 /// Enough for a usual call without its words, and for a short reply.
 const FIXED_BYTES: usize = 96;
 
@@ -65,7 +67,7 @@ impl CallRequest {
                 out.write_bytes(word);
             }
         }
-        out.write_value(&(&self.watched, &self.scripts, &self.receipt, self.waited_ms));
+        out.write_value(&(&self.watched, &self.scripts, RESERVED, self.waited_ms));
         out.write_bool(self.is_all_or_nothing);
         out.freeze()
     }
@@ -105,8 +107,10 @@ impl CallRequest {
             commands: decode_list(&mut r, decode_invocation)?,
             watched: r.value("watched keys")?,
             scripts: r.value("scripts")?,
-            receipt: r.value("receipt")?,
-            waited_ms: r.value("waiting time")?,
+            waited_ms: match r.u8("reserved byte")? {
+                RESERVED => r.value("waiting time")?,
+                other => return Err(DecodeError::Invalid("reserved byte", other.into())),
+            },
             is_all_or_nothing: r.bool("all or nothing")?,
         };
         r.finish()?;

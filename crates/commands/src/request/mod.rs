@@ -38,8 +38,6 @@ pub struct CallRequest {
     pub reply_space: Option<u32>,
     /// Texts of scripts, by their SHA-1.
     pub scripts: Vec<([u8; 20], Bytes)>,
-    /// If the call writes, it also stores its reply under this key. The key must be absent.
-    pub receipt: Option<Key>,
     /// How long its client has been blocked. The longest waiting client is served first.
     pub waited_ms: Option<u32>,
     /// Whether the error of one command refuses the whole call.
@@ -138,7 +136,6 @@ impl CallRequest {
             absent_since: Vec::new(),
             reply_space: None,
             scripts: Vec::new(),
-            receipt: None,
             waited_ms: None,
             is_all_or_nothing: false,
             is_signed: false,
@@ -231,12 +228,6 @@ impl CallRequest {
     /// Whether it pops or moves items outside of a script.
     pub fn takes_items(&self) -> bool {
         self.rows().any(|command| command.has(Flags::TAKES_ITEMS))
-    }
-
-    /// Whether it pops or moves items, and writes nothing else.
-    pub fn only_takes_items(&self) -> bool {
-        self.takes_items()
-            && self.rows().all(|command| command.has(Flags::TAKES_ITEMS | Flags::READ_ONLY))
     }
 
     /// Whether it pops items outside of a script.

@@ -22,6 +22,16 @@ fn request_keeps_its_encoding() {
 }
 
 #[test]
+fn call_that_sets_the_reserved_byte_is_refused() {
+    let call = CallRequest::new(Caller::admin(), Space::DEFAULT, Protocol::Resp2, Vec::new());
+    let mut bytes = call.encode().to_vec();
+    let reserved = bytes.len() - 3;
+    bytes[reserved] = 1;
+    let error = CallRequest::decode(bytes.into()).unwrap_err();
+    assert!(error.to_string().contains("reserved byte"), "{error}");
+}
+
+#[test]
 fn values_keep_their_encoding() {
     for (value, bytes) in [
         (Value::OK, &b"\0"[..]),

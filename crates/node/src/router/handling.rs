@@ -81,10 +81,8 @@ impl Handling {
         if !may_write {
             return Handling { without_leader, ..READ };
         }
-        // Only a receipt stops the executor from committing after the client has got an error.
-        let at_former_leader =
-            if terms.has_receipt { AtFormerLeader::Recovers } else { AtFormerLeader::Stays };
-        Handling { without_leader, at_former_leader, ..WRITE }
+        // The executor could still commit after the client has got an error.
+        Handling { without_leader, at_former_leader: AtFormerLeader::Stays, ..WRITE }
     }
 
     #[inline]

@@ -11,10 +11,6 @@ use flotilla_types::{Feature, GroupId, IdMap, NodeId};
 
 /// The answer to an abandoned request in flight. `None` if it must wait for its outcome.
 pub(super) fn early_answer(waiter: &Waiter, cx: &Context) -> Option<Failure> {
-    if waiter.terms.has_receipt {
-        // At format level 2, an unknown outcome makes a connection cancel its call by the receipt.
-        return waiter.is_abandoned(cx).then(Failure::leader_changed);
-    }
     if waiter.may_write { None } else { waiter.end_if_abandoned(cx) }
 }
 

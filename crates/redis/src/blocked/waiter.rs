@@ -3,7 +3,7 @@
 use super::queues::WaiterId;
 use super::{Blocked, Interruption};
 use crate::Session;
-use crate::calls::{self, Origin};
+use crate::calls;
 use crate::script_cache::CallScripts;
 use bytes::Bytes;
 use flotilla_api::redis::{OUTCOME_UNKNOWN, Value};
@@ -139,8 +139,7 @@ impl<'a> Waiter<'a> {
                 self.request.commands.push(Invocation::resolve_or_defer(words));
             }
         }
-        calls::send(&mut self.request, Origin::Blocked, None, &CallScripts::default(), session)
-            .await
+        calls::send(&mut self.request, None, &CallScripts::default(), session).await
     }
 
     /// In `XREAD`, `$` stands for the last id at the start of the command, not of each try.

@@ -9,8 +9,8 @@ use attempts::{Attempts, Remedy};
 use bytes::Bytes;
 use flotilla_api::redis::Value;
 use flotilla_commands::{CallReply, CallRequest, Note, reply_bytes};
-use flotilla_executor::{call_with_receipt, call_within, read, timeout_of};
-use flotilla_gateway::{LARGE_CALL_BYTES, on_behalf_of, poll_on_behalf_of};
+use flotilla_executor::{call_within, read, timeout_of};
+use flotilla_gateway::{LARGE_CALL_BYTES, on_behalf_of};
 use flotilla_protocol::recipient::Recipient;
 use flotilla_protocol::request::{Cause, Failure};
 use flotilla_types::{Feature, Outcome};
@@ -21,20 +21,10 @@ const LOG_TARGET: &str = "flotilla_server::redis::calls";
 /// Each command adds this to the space for a reply that needs no reservation.
 const SHORT_REPLY_BYTES: usize = 128;
 
-/// How a client has sent the commands of a call.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Origin {
-    Pipeline,
-    Multi,
-    /// One try of a blocking command.
-    Blocked,
-}
-
 /// Returns one reply for each command. After an error, `request` still has its commands. With
 /// `space_max`, it fails for lack of space instead of waiting, or of taking more than that.
 pub(crate) async fn run(
     request: &mut CallRequest,
-    origin: Origin,
     space_max: Option<usize>,
     session: &Session<'_>,
 ) -> Result<Vec<Value>, BatchError> {
@@ -42,14 +32,13 @@ pub(crate) async fn run(
     let _permit = service.admit(request.words().map(Bytes::len).sum())?;
     let mut scripts = CallScripts::resolve(&request.commands, service).await?;
     scripts.take_unknown(request);
-    let result = send_with_scripts(request, origin, space_max, &scripts, session).await;
+    let result = send_with_scripts(request, space_max, &scripts, session).await;
     scripts.put_unknown_back(request);
     Ok(scripts.finish(result?, &request.caller.rights, service).await)
 }
 
 async fn send_with_scripts(
     request: &mut CallRequest,
-    origin: Origin,
     space_max: Option<usize>,
     scripts: &CallScripts,
     session: &Session<'_>,
@@ -57,7 +46,7 @@ async fn send_with_scripts(
     if request.commands.is_empty() && request.watched.is_empty() {
         return Ok(Vec::new());
     }
-    let reply = match send(request, origin, space_max, scripts, session).await {
+    let reply = match send(request, space_max, scripts, session).await {
         Err(failure) if ends_only_pop(&failure, space_max, session) => {
             return Err(BatchError::Postponed);
         }
@@ -80,7 +69,6 @@ async fn send_with_scripts(
 /// Sends a call until it has run, or [`Attempts`] knows no further remedy.
 pub(crate) async fn send(
     request: &mut CallRequest,
-    origin: Origin,
     space_max: Option<usize>,
     scripts: &CallScripts,
     session: &Session<'_>,
@@ -115,7 +103,7 @@ pub(crate) async fn send(
             }
         } else {
             let timeout = attempts.timeout_at(node.now());
-            send_write(request, origin, recipient.clone(), space, timeout, session).await
+            send_write(request, recipient.clone(), space, timeout, session).await
         };
         if let Ok(CallReply::NeedsSpace(bytes)) = result
             && space_max.is_some_and(|max| bytes as usize > max)
@@ -202,7 +190,6 @@ async fn send_read(request: &CallRequest, session: &Session<'_>) -> Result<CallR
 /// if the reply needs more than `space` bytes.
 async fn send_write(
     request: &mut CallRequest,
-    origin: Origin,
     recipient: Option<Recipient>,
     space: usize,
     timeout: Duration,
@@ -210,18 +197,10 @@ async fn send_write(
 ) -> Result<CallReply, Failure> {
     let node = &*session.service.node;
     let has_reader = !(session.presence.has_lost_reader() && request.may_take_items());
-    if node.allows(Feature::Sessions) {
-        // A blocked command may have begun at format level 2.
-        request.receipt = None;
-        let space = u32::try_from(space).unwrap_or(u32::MAX);
-        request.reply_space = Some(if has_reader { space } else { CallRequest::NO_READER });
-    } else if origin == Origin::Multi || request.takes_items() {
-        // A receipt costs a second row, which is too much for every push or script.
-        let mut call = Box::pin(call_with_receipt(node, request, session.service.random_id()));
-        return poll_on_behalf_of(node, recipient, call.as_mut()).await;
-    }
+    let space = u32::try_from(space).unwrap_or(u32::MAX);
+    request.reply_space = Some(if has_reader { space } else { CallRequest::NO_READER });
     match on_behalf_of(node, recipient, || call_within(timeout, node, request)).await? {
-        // So the executors of 0.5 refuse to take items.
+        // This is how an executor refuses to take items for a client that has left.
         CallReply::NeedsSpace(_) if !has_reader => Err(Failure::client_left()),
         reply => Ok(reply),
     }

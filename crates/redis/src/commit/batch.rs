@@ -132,7 +132,7 @@ impl Batch<'_> {
         }
     }
 
-    pub(super) fn has_transaction(&self) -> bool {
+    fn has_transaction(&self) -> bool {
         self.parts.iter().any(|part| part.is_transaction)
     }
 

@@ -3,7 +3,7 @@
 use super::batch::{Batch, Part};
 use super::form::Source;
 use super::{Queued, Values};
-use crate::calls::{self, Origin};
+use crate::calls;
 use flotilla_commands::{CallRequest, ConnectionCommand, Invocation, Parsed};
 use flotilla_types::{Check, Expected, planted_bug};
 
@@ -34,9 +34,8 @@ impl Batch<'_> {
         let call = &mut CallRequest { commands, units, ..self.empty_call.clone() };
         call.hints.has_lost = has_lost;
         self.add_watches(call);
-        let origin = if self.has_transaction() { Origin::Multi } else { Origin::Pipeline };
         let space = if let Source::Lane { space } = source { Some(space as usize) } else { None };
-        let mut values = calls::run(call, origin, space, self.session).await?;
+        let mut values = calls::run(call, space, self.session).await?;
         // Only this source has commands of the connection, which answers them itself.
         if source == Source::LoneMulti {
             let mut sent = self.commands_in_call();

@@ -22,7 +22,7 @@ pub(crate) use batch::Part;
 pub(crate) use set_if_absent::conditional_keys;
 
 use crate::Session;
-use crate::calls::{self, Origin};
+use crate::calls;
 use crate::error::BatchError;
 use batch::Batch;
 use bytes::Bytes;
@@ -121,7 +121,7 @@ async fn run_command(
         _ => {
             assert!(matches!(form, Form::Call { .. }), "a single command has no other form");
             let mut call = session.call_of(vec![invocation]);
-            match Box::pin(calls::run(&mut call, Origin::Pipeline, None, session)).await {
+            match Box::pin(calls::run(&mut call, None, session)).await {
                 Ok(mut values) => return values.remove(0),
                 Err(error) => error,
             }

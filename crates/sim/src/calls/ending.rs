@@ -6,11 +6,10 @@ use super::{BLOCKING, FIELDS, MESSAGES, PAGES, PROGRESS};
 use crate::checkers::Violation;
 use crate::scenario::Family;
 use crate::world::World;
-use flotilla_types::Feature;
 use std::time::Duration;
 
 const STEP: Duration = Duration::from_millis(200);
-/// Longer than the timeout of a script, and than the search for a receipt.
+/// Longer than the timeout of a script.
 const FINISH_TIME_MAX: Duration = Duration::from_secs(60);
 const WAKE_TIME_MAX: Duration = Duration::from_secs(5);
 const SWEEP_TIME_MAX: Duration = Duration::from_secs(20);
@@ -53,11 +52,10 @@ impl World {
 
     pub(crate) fn check_calls(&self) -> Vec<Result<(), Violation>> {
         let Some(calls) = &self.calls else { return Vec::new() };
-        let has_sessions = Feature::Sessions.is_allowed_at(self.scenario.formats.max);
         vec![
             calls.ledger.borrow().check(),
             evictions::check(calls, &self.feeds.truth.borrow()),
-            calls.jobs.borrow().check(has_sessions, self.time_lost.is_none()),
+            calls.jobs.borrow().check(),
             messages::check(calls, &self.feeds.truth.borrow()),
         ]
     }

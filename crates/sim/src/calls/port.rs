@@ -1,7 +1,7 @@
 //! The node of a process, as its executor and its clients see it.
 //!
 //! Few faults hit the short life of a call. So until the healing, the port also fails some requests
-//! in the ways that a broken link or a full queue would.
+//! in the way that a full queue would.
 
 use super::Calls;
 use super::clients::{order, pipelines};
@@ -31,7 +31,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// One write in this many is refused, and one has an unknown outcome.
+/// One write in this many is refused.
 const WRITES_PER_FAILURE: u64 = 30;
 
 /// One batch of a pipeline in this many is too large, so its commands must run one by one.
@@ -234,17 +234,8 @@ impl Gateway for Port {
                 reactor.send(request, terms, timeout).await
             });
         }
-        // With sessions, the node recovers lost replies. `Services::submit` loses them behind it.
-        let loses_reply = !self.allows(Feature::Sessions) && self.should_fail(&request);
-        let reply = self.reactor.send(request, terms, timeout);
-        if !loses_reply {
-            return reply;
-        }
-        let noticed = self.sleep_up_to(1 << self.below(6));
-        Box::pin(async {
-            noticed.await;
-            Reply::Failed(Failure::unknown(FailureReason::Timeout, "injected"))
-        })
+        // The node recovers lost replies, so `Services::submit` loses them behind it.
+        self.reactor.send(request, terms, timeout)
     }
 
     fn leads(&self, shard: ShardId) -> bool {

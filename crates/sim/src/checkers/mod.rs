@@ -120,7 +120,6 @@ pub fn planted(fault: PlantedFault) -> (Family, &'static str) {
             (Family::Searches, calls::SEARCHES)
         }
         TrackersNotClosed | MultiNotTracked => (Family::Calls, calls::CACHES),
-        ReceiptNotChecked => (Family::Calls, calls::JOBS),
         CancelledTicketAccepted | PreparedTicketIgnored | ResultsForgottenSilently | RunIgnored => {
             (Family::Calls, calls::COUNTERS)
         }

@@ -1,7 +1,6 @@
 //! Calls while the disk accepts only removals.
 
-use super::node::{Rig, key, last_value, request};
-use crate::call_with_receipt;
+use super::node::{Rig, key};
 use flotilla_api::redis::Value;
 use flotilla_protocol::request::{Failure, FailureReason};
 
@@ -48,16 +47,6 @@ fn pop_passes_between_refused_pushes() {
     let [before, pop, after] = ["LPUSH l x", "LPOP l", "LPUSH l y"].map(|text| rig.submit(text));
     assert_eq!(rig.value(pop), Value::bulk(0));
     assert_eq!([before, after].map(|id| rig.failure(id).reason), [FailureReason::DiskFull; 2]);
-}
-
-#[test]
-fn pop_stores_no_receipt() {
-    let mut rig = full_rig();
-    let rows = rig.state().rows.len();
-    let node = rig.node.clone();
-    let reply = rig.finish(call_with_receipt(&node, &mut request("LPOP small"), 1));
-    assert_eq!(last_value(reply), Value::bulk("a"));
-    assert_eq!(rig.state().rows.len(), rows);
 }
 
 #[test]

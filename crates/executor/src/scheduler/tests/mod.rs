@@ -8,7 +8,6 @@ mod large_strings;
 mod linear_work;
 mod memory;
 mod node;
-mod receipts;
 mod returning_clients;
 mod tickets;
 

@@ -10,14 +10,10 @@ use crate::calls::socket::SocketState;
 use crate::checkers::Violation;
 use flotilla_api::redis::Value;
 use flotilla_commands::Awaited;
-use flotilla_gateway::Gateway;
-use flotilla_types::{Key, Outcome};
+use flotilla_types::Key;
 use std::rc::Rc;
-use std::time::Duration;
 
 const QUEUES: [&str; 2] = ["queue/high", "queue/low"];
-/// With receipts, the outcome of a pop or a `MULTI` may be unknown only after this time.
-const RECOVERY_TIME: Duration = Duration::from_secs(30);
 
 #[derive(Default)]
 pub(in crate::calls) struct Jobs {
@@ -25,8 +21,6 @@ pub(in crate::calls) struct Jobs {
     /// The sockets of pops that never ended, or ended with an unknown outcome. Each may have taken
     /// a job, unless it was blocked when its node died.
     unfinished_pops: Vec<Rc<SocketState>>,
-    /// The time of a call that ended with an unknown outcome before [`RECOVERY_TIME`].
-    early_unknown: Option<Duration>,
 }
 
 #[derive(Debug, Default)]
@@ -44,22 +38,8 @@ impl Jobs {
         }
     }
 
-    fn note_end<T>(&mut self, result: &Result<T, Outcome>, waited: Duration) {
-        if has_happened(result).is_none() && waited < RECOVERY_TIME {
-            self.early_unknown = Some(waited);
-        }
-    }
-
-    /// Call this after [`read_all`]. Receipts need a majority of correct clocks, and sessions none.
-    pub(in crate::calls) fn check(
-        &self,
-        has_sessions: bool,
-        has_correct_clocks: bool,
-    ) -> Result<(), Violation> {
-        if let Some(waited) = self.early_unknown.filter(|_| has_correct_clocks && !has_sessions) {
-            let detail = format!("a call with a receipt has an unknown outcome after {waited:?}");
-            return Err(Violation::new(JOBS, detail));
-        }
+    /// Call this after [`read_all`].
+    pub(in crate::calls) fn check(&self) -> Result<(), Violation> {
         let mut lost = Vec::new();
         for (number, job) in self.all.iter().enumerate() {
             if job.times_found > usize::from(job.is_pushed != Some(false)) {
@@ -70,7 +50,7 @@ impl Jobs {
             }
         }
         let failed_pops = self.unfinished_pops.iter().filter(|pop| !pop.is_blocked()).count();
-        if lost.len() > failed_pops && (has_sessions || has_correct_clocks) {
+        if lost.len() > failed_pops {
             let detail = format!("the jobs {lost:?} are lost, but {failed_pops} pops failed");
             return Err(Violation::new(JOBS, detail));
         }
@@ -89,12 +69,9 @@ pub(super) async fn produce(client: &Client) {
     jobs.borrow_mut().all.resize_with(numbers.end, Job::default);
     let mut push = words(&format!("RPUSH {}", QUEUES[port.below(2) as usize]));
     push.extend(numbers.clone().map(|number| format!("{number:020}").into()));
-    let began = port.now();
     let result = if port.below(2) == 0 {
         // With another first key, two executors share the queue.
-        let result = client.run_multi(vec![words("SADD queue/names default"), push]).await;
-        jobs.borrow_mut().note_end(&result, port.now().saturating_since(began));
-        result
+        client.run_multi(vec![words("SADD queue/names default"), push]).await
     } else {
         client.run(vec![push]).await
     };
@@ -113,10 +90,8 @@ pub(super) async fn work(client: &Client) {
     let mut connection = client.open();
     let socket = connection.state();
     client.calls.jobs.borrow_mut().unfinished_pops.push(Rc::clone(&socket));
-    let began = port.now();
     let result = connection.ask(&line).await;
     let mut jobs = client.calls.jobs.borrow_mut();
-    jobs.note_end(&result, port.now().saturating_since(began));
     if has_happened(&result).is_some() {
         jobs.unfinished_pops.retain(|other| !Rc::ptr_eq(other, &socket));
     }
