@@ -14,7 +14,6 @@
 //! | `limits`, `index_sizes` | whether the caches of a cluster can take a restore |
 //! | `sample` | the rows on which those estimates are based |
 //! | [`archive`] | the files of a backup that does not end |
-//! | `histories` | whether keys were created since some moment, for `WATCH` |
 //! | `collection_copy` | the rows of one collection, for exports |
 
 pub mod archive;
@@ -22,7 +21,6 @@ mod backup;
 mod block;
 mod bookmark;
 mod collection_copy;
-mod histories;
 mod index_sizes;
 mod limits;
 mod reader;
@@ -37,7 +35,6 @@ pub use backup::Backup;
 pub use block::{BackupFormat, Block, BlockError, BlockReader, End, MAGIC, Sequel, error_block};
 pub use bookmark::ShardCursor;
 pub use collection_copy::CollectionCopy;
-pub use histories::Histories;
 pub use index_sizes::{IndexInput, IndexShape, IndexSizes};
 pub use limits::{CacheSizes, Limits};
 pub use restore::{FileLoad, FileStep, Phase, Progress, Restore};

@@ -192,7 +192,7 @@ impl Reader {
     }
 
     /// Drops the items that were not taken. They are requested again.
-    pub(crate) fn set_cursors(&mut self, cursors: Vec<ShardCursor>) {
+    fn set_cursors(&mut self, cursors: Vec<ShardCursor>) {
         let is_in_doubt = self.is_in_doubt();
         self.contacts = vec![Contact::default(); cursors.len()];
         self.cursors = cursors;
@@ -288,11 +288,6 @@ impl Reader {
 
     pub(crate) fn is_synced(&self) -> bool {
         self.cursors.iter().all(|cursor| cursor.listed == Listed::All)
-    }
-
-    /// Whether each leader has answered with the end of its history.
-    pub(crate) fn has_caught_up(&self) -> bool {
-        self.contacts.iter().all(|contact| contact.has_answered && !contact.has_more)
     }
 
     /// The shards whose requests have failed for this long.

@@ -1,8 +1,6 @@
 //! `MULTI`, `EXEC` and `WATCH`: queues commands, and remembers the versions of watched keys.
 //! `commit` runs the commands, with these versions as their checks.
 
-mod histories;
-
 use crate::command_memory::too_large;
 use crate::commit::{self, LoneMulti, Queued, conditional_keys};
 use crate::error::{BatchError, is_temporary};
@@ -10,7 +8,6 @@ use crate::{Service, Session};
 use bytes::Bytes;
 use flotilla_api::redis::{ARGUMENTS_MAX, Value};
 use flotilla_commands::{Command, ConnectionCommand, Flags, Parsed, PubSubCommand};
-use flotilla_feed::Histories;
 use flotilla_types::{Check, Expected, Feature, IdMap, Key, Operation, Space};
 use futures_util::future::try_join_all;
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,8 +21,6 @@ const WORDS_PER_OPERATION: usize = 16;
 #[derive(Default)]
 pub(crate) struct Multi {
     watched: BTreeMap<Key, Expected>,
-    /// Before `Feature::RecentRemovals`, the watched keys that had no version.
-    histories: Histories,
     /// `None` before `MULTI`.
     queue: Option<Vec<Queued>>,
     /// That of the last queued `SELECT`.
@@ -191,25 +186,19 @@ impl Multi {
             return Err(Value::error("WATCH inside MULTI is not allowed"));
         }
         heads.retain(|head| !self.watched.contains_key(head.key()));
-        let is_exact = service.node.allows(Feature::RecentRemovals);
-        let read = if is_exact { Operation::Watch } else { Operation::Head };
         // Each shard is read once. A read of all at one moment would need locks on busy keys.
         let slots = service.node.slots();
         let mut by_shard: IdMap<_, Vec<&Key>> = IdMap::new();
         for key in heads.iter().map(Operation::key) {
             by_shard.entry(slots.shard_of(key)).or_default().push(key);
         }
-        let reads = by_shard.values().map(|keys| service.read_versions(read, keys.iter().copied()));
+        let reads = by_shard
+            .values()
+            .map(|keys| service.read_versions(Operation::Watch, keys.iter().copied()));
         let found = try_join_all(reads).await.map_err(|error| error.reply(service))?;
         let found = BTreeMap::from_iter(found.into_iter().flatten());
         self.grow(found.len(), found.keys().map(|key| key.as_bytes().len()).sum(), service)?;
-        let absent = found.iter().filter(|(_, expected)| **expected == Expected::Exists(false));
-        let absent: Vec<Key> = absent.map(|(key, _)| key.clone()).collect();
         self.watched.extend(found);
-        if !absent.is_empty() {
-            let watched = Box::pin(self.watch_histories(absent, service)).await;
-            watched.map_err(|error| error.reply(service))?;
-        }
         Ok(Value::OK)
     }
 
@@ -220,12 +209,6 @@ impl Multi {
                 session.note_failed_write(&BatchError::behind_failed_write());
             }
             return Err(BatchError::Refused(error));
-        }
-        if !self.histories.is_empty() {
-            let has_appeared = Box::pin(self.has_appeared(session.service)).await;
-            if has_appeared.inspect_err(|error| session.note_failed_write(error))? {
-                return Err(BatchError::WatchFailed);
-            }
         }
         let multi = LoneMulti {
             operations: self.cost_in_operations(),

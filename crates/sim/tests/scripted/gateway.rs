@@ -1,7 +1,6 @@
 //! Each operation of the gateway repeats without a pause while its shard splits and merges.
 
 use super::seconds;
-use flotilla_feed::Histories;
 use flotilla_gateway::ranges::{self, KeyPages, TimeLimit};
 use flotilla_gateway::{Admission, AdmissionLimits, Gateway, requests};
 use flotilla_protocol::admin::AdminAction;
@@ -77,18 +76,6 @@ async fn delete_range(round: &Round) {
     round.put_all().await;
 }
 
-/// It also reads the states of shards.
-async fn search_history(round: &Round) {
-    let node = &round.node;
-    let [created, untouched] =
-        ["created", "untouched"].map(|name| round.key(format!("{{a}}{name}{}", round.number)));
-    let of_created = Histories::from_now(vec![created.clone()], &**node, TIMEOUT).await;
-    let of_untouched = Histories::from_now(vec![untouched], &**node, TIMEOUT).await;
-    requests::write(Mutation::put(created, "")).send(&**node, TIMEOUT).await.expect("a reply");
-    assert!(of_created.any_created(node, TIMEOUT).await);
-    assert!(!of_untouched.any_created(node, TIMEOUT).await);
-}
-
 /// Returns the number of finished rounds.
 fn repeat(world: &mut World, number: usize, run: impl AsyncFn(&Round) + 'static) -> Rc<Cell<u64>> {
     let finished = Rc::new(Cell::new(0));
@@ -123,7 +110,6 @@ fn each_operation_is_exact_during_a_split_and_a_merge() {
         repeat(world, 3, scan),
         repeat(world, 4, count),
         repeat(world, 5, delete_range),
-        repeat(world, 6, search_history),
     ];
     let split = AdminAction::Split { shard: 0, slot: Some(8_192) };
     for (action, shards) in [(split, 2), (AdminAction::Merge { shards: [0, 1] }, 1)] {
