@@ -5,8 +5,8 @@ use flotilla_types::{Key, Space, ValueType};
 use std::collections::BTreeMap;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Lower cursors are hashes of keys, as at format level 2. All cursors have at most 14 digits,
-/// which `tostring` of Lua keeps.
+/// Lower cursors are hashes of keys: a scan uses the list that `KEYS` has fetched in the same call.
+/// All cursors have at most 14 digits, which `tostring` of Lua keeps.
 pub const FIRST_SAVED_CURSOR: u64 = (1 << HASH_BITS) + 2;
 const HASH_BITS: u32 = 46;
 
@@ -24,6 +24,13 @@ pub struct ScanStart {
     pub count: usize,
     /// The keys to examine for all steps.
     pub examined_max: usize,
+}
+
+impl ScanStart {
+    /// Only the whole list can continue such a scan.
+    pub fn has_hash_cursor(&self) -> bool {
+        (1..FIRST_SAVED_CURSOR).contains(&self.cursor)
+    }
 }
 
 /// The keys that match a query.

@@ -8,8 +8,7 @@ use flotilla_protocol::request::{Cause, Failure, FailureReason};
 use flotilla_protocol::scan::{PageFill, ScanPage, ScanRequest};
 use flotilla_protocol::terms::Terms;
 use flotilla_types::{
-    Feature, IdMap, Instant, Key, KeyRange, Operation, OperationResult, ShardId, Stored,
-    Transaction,
+    IdMap, Instant, Key, KeyRange, Operation, OperationResult, ShardId, Stored, Transaction,
 };
 use futures_util::future::try_join_all;
 use std::collections::{BTreeMap, BTreeSet};
@@ -161,7 +160,7 @@ pub(crate) async fn peek(
     permit: &CallPermit,
     deadline: Instant,
 ) -> Option<Fetched> {
-    if keys.len() > PEEK_KEYS_MAX || !node.allows(Feature::Ages) {
+    if keys.len() > PEEK_KEYS_MAX {
         return None;
     }
     let shards = by_shard(node, keys);

@@ -10,7 +10,7 @@ use flotilla_gateway::requests::Row;
 use flotilla_gateway::{Gateway, requests};
 use flotilla_protocol::request::Failure;
 use flotilla_protocol::terms::Terms;
-use flotilla_types::{Feature, Instant, Key, Operation, OperationResult, Stored, Transaction};
+use flotilla_types::{Instant, Key, Operation, OperationResult, Stored, Transaction};
 
 const FETCHED_BYTES_MIN: u32 = 40 << 10;
 const FETCHED_BYTES_PER_KEY: u32 = 1 << 10;
@@ -24,7 +24,7 @@ pub fn fetch_limit<'a>(
     mut commands: impl Iterator<Item = &'static Command>,
     keys: impl Iterator<Item = &'a Key> + Clone,
 ) -> Option<u32> {
-    if !commands.any(|command| command.has(Flags::READS_PART)) || !node.allows(Feature::Calls) {
+    if !commands.any(|command| command.has(Flags::READS_PART)) {
         return None;
     }
     let slots = node.slots();

@@ -9,7 +9,7 @@ use flotilla_commands::{FIRST_SAVED_CURSOR, KeyList, KeyQuery, ScanStart, ScanSt
 use flotilla_gateway::{Gateway, requests};
 use flotilla_protocol::request::Failure;
 use flotilla_protocol::scan::PageFill;
-use flotilla_types::{Feature, Instant, Key, KeyRange, ShardId, Slot, Slots, ValueType};
+use flotilla_types::{Instant, Key, KeyRange, ShardId, Slot, Slots, ValueType};
 use std::collections::BTreeMap;
 
 /// The memory of the longest pattern. A script can list the keys of any number of them.
@@ -52,7 +52,7 @@ impl<'a> Listing<'a> {
         permit: &mut CallPermit,
     ) -> Result<(KeyList, usize), Failure> {
         permit.resize(permit.bytes() + self.bytes)?;
-        let Some(start) = start.filter(|start| self.has_saved_cursors(start)) else {
+        let Some(start) = start.filter(|start| !start.has_hash_cursor()) else {
             self.read(usize::MAX, PageFill::Whole, bytes_max, permit).await?;
             if self.bytes > bytes_max {
                 return Err(too_large(bytes_max));
@@ -69,14 +69,6 @@ impl<'a> Listing<'a> {
             .await?;
         let steps = self.divide(start, after).await?;
         Ok((KeyList::of_steps(self.query, steps), self.bytes))
-    }
-
-    /// A node at format level 2 would take a saved cursor for the end of the scan.
-    fn has_saved_cursors(&self, start: &ScanStart) -> bool {
-        match start.cursor {
-            0 => self.node.allows(Feature::LongCalls),
-            cursor => cursor >= FIRST_SAVED_CURSOR,
-        }
     }
 
     /// Examines up to `count` keys, and stops early beyond `bytes_max`.

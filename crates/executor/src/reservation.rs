@@ -12,7 +12,7 @@ use flotilla_protocol::home::{Home, HomeOfKeys, KeyHash};
 use flotilla_protocol::request::{Cause, Failure, FailureReason, LARGE_REQUEST_BYTES};
 use flotilla_protocol::terms::{ReservationId, Terms};
 use flotilla_types::{
-    Feature, IdMap, IdSet, Instant, Key, ShardId, Transaction, TransactionResult, planted_bug,
+    IdMap, IdSet, Instant, Key, ShardId, Transaction, TransactionResult, planted_bug,
 };
 use futures_util::TryStreamExt;
 use futures_util::stream::FuturesUnordered;
@@ -95,11 +95,7 @@ impl Reservation {
         offer: Offer,
         deadline: Instant,
     ) -> Result<Grant, Failure> {
-        let result = if self.node.allows(Feature::Ages) {
-            self.ask_by_age(age, &offer, deadline).await
-        } else {
-            self.ask_in_order(deadline).await
-        };
+        let result = self.ask_all(age, &offer, deadline).await;
         match &result {
             Ok(_) => self.extend_renewals(),
             Err(failure) => {
@@ -112,18 +108,13 @@ impl Reservation {
         result
     }
 
-    async fn ask_by_age(
-        &self,
-        age: Age,
-        offer: &Offer,
-        deadline: Instant,
-    ) -> Result<Grant, Failure> {
+    async fn ask_all(&self, age: Age, offer: &Offer, deadline: Instant) -> Result<Grant, Failure> {
         let ask = async |(shard, keys): (&ShardId, &Vec<Key>)| {
             let hashes = keys.iter().take(OFFERED_KEYS_MAX).map(KeyHash::of).collect();
             let home = HomeOfKeys { home: offer.home_for(keys), keys: hashes };
             let known =
                 requests::offer_home(*shard, home).send(&*self.node, deadline - self.node.now());
-            let rows = self.ask(*shard, Some(age), deadline).await?;
+            let rows = self.ask(*shard, age, deadline).await?;
             Ok::<_, Failure>((*shard, rows, known.await.ok()))
         };
         let mut answers = FuturesUnordered::from_iter(self.shards.iter().map(&ask));
@@ -137,25 +128,10 @@ impl Reservation {
         Ok(grant)
     }
 
-    /// Before `Feature::Ages`, a holder waits only for higher shards, as transactions do.
-    async fn ask_in_order(&self, deadline: Instant) -> Result<Grant, Failure> {
-        let mut grant = Grant::default();
-        let mut renewed_at = self.node.now();
-        for (shard, keys) in &self.shards {
-            grant.add(keys, self.ask(*shard, None, deadline).await?);
-            // At a distance, the first shards would give up before the last one has answered.
-            if self.node.now() >= renewed_at + RENEWAL_INTERVAL {
-                renewed_at = self.node.now();
-                renew(&*self.node, self.id, self.shards.keys());
-            }
-        }
-        Ok(grant)
-    }
-
     async fn ask(
         &self,
         shard: ShardId,
-        age: Option<Age>,
+        age: Age,
         deadline: Instant,
     ) -> Result<LimitedRows, Failure> {
         loop {
@@ -188,7 +164,9 @@ impl Reservation {
                 node.sleep(RENEWAL_INTERVAL).await;
                 let Some(until) = until.upgrade() else { return };
                 if node.now() < until.get() {
-                    renew(&*node, id, shards.iter());
+                    for shard in &shards {
+                        drop(requests::renew(*shard, id).send(&*node, RESERVATION_TIME));
+                    }
                 }
             }
         })
@@ -241,11 +219,5 @@ impl Reservation {
 impl Drop for Reservation {
     fn drop(&mut self) {
         self.release_unless(|_| false);
-    }
-}
-
-fn renew<'a>(node: &dyn Gateway, id: ReservationId, shards: impl Iterator<Item = &'a ShardId>) {
-    for shard in shards.filter(|_| node.allows(Feature::LongCalls)) {
-        drop(requests::renew(*shard, id).send(node, RESERVATION_TIME));
     }
 }

@@ -12,8 +12,8 @@ use flotilla_protocol::request::Failure;
 use flotilla_protocol::session::{KEPT_BYTES_MAX, kept_length_max};
 use flotilla_protocol::terms::{Relief, Terms};
 use flotilla_types::{
-    Check, Edit, Feature, Instant, KeptReply, Key, Mutation, Operation, OperationResult, Permit,
-    Purpose, Transaction, TransactionResult, Version, planted_bug,
+    Check, Edit, Instant, KeptReply, Key, Mutation, Operation, OperationResult, Permit, Purpose,
+    Transaction, TransactionResult, Version, planted_bug,
 };
 use std::cell::LazyCell;
 use std::collections::BTreeSet;
@@ -219,12 +219,8 @@ impl CommitBatch {
             then.extend(expiring.map(|written| Operation::Head(written.key.clone())));
         }
         planted_bug!(node, TransientKeyIgnored, self.commit.transient.clear());
-        // A ticket proves the format level before this node has learned it.
-        let has_ticket = self.members.iter().any(|member| member.call.ticket.is_some());
-        if has_ticket || node.allows(Feature::RecentRemovals) {
-            let touch = |key| Operation::Write(Mutation::edit(key, Edit::Touch));
-            then.extend(self.commit.transient.drain(..).map(touch));
-        }
+        let touch = |key| Operation::Write(Mutation::edit(key, Edit::Touch));
+        then.extend(self.commit.transient.drain(..).map(touch));
         self.add_replies(&mut then, limits);
         let mut checks = self.checks().to_vec();
         checks.extend(self.members.iter().flat_map(Member::watch_checks));
@@ -247,10 +243,9 @@ impl CommitBatch {
             let send = || commit.send_by_effect(gateway.clone(), None, timeout);
             return Box::pin(on_behalf_of(node, self.recipient(), send));
         }
-        // The coordinator takes over if the next reservation would lack keys, or an age.
+        // The coordinator takes over if the next reservation would lack keys.
         let needs_coordinator =
-            self.members.iter().any(|one| one.call.keys().len() >= QUEUED_KEYS_MAX)
-                || (reservation.is_some() && !node.allows(Feature::Ages));
+            self.members.iter().any(|one| one.call.keys().len() >= QUEUED_KEYS_MAX);
         let is_try = !self.is_local && (then.is_empty() || !needs_coordinator);
         let terms = Terms { relief, is_try, ..Terms::default() };
         let transaction = Transaction { checks, ..Transaction::of(then) };

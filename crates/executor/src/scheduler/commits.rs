@@ -88,7 +88,7 @@ impl Scheduler {
             && let Some(key) = self.key_without_leader(&batch)
         {
             self.wait_for_leader(batch, &key, |call| call.keys().contains(&key));
-        } else if batch.commit.guessed.is_empty() && self.keys_to_probe(&batch).is_empty() {
+        } else if batch.commit.guessed.is_empty() {
             self.send(batch);
         } else {
             self.fetch_guesses(batch);
@@ -132,7 +132,6 @@ impl Scheduler {
             keys.remove(key);
         }
         keys.extend(batch.commit.guessed.iter().cloned());
-        keys.extend(self.keys_to_probe(&batch));
         self.fetch_for(batch, keys, |_, _| true, Event::GuessesFetched);
     }
 

@@ -9,7 +9,6 @@ use super::{PendingCall, Scheduler};
 use flotilla_commands::CallRequest;
 use flotilla_protocol::recipient::{ClientState, Recipient};
 use flotilla_protocol::request::{Failure, FailureReason};
-use flotilla_types::{Feature, IdMap, Key};
 use std::sync::Arc;
 
 impl PendingCall {
@@ -60,21 +59,6 @@ impl CommitBatch {
 }
 
 impl Scheduler {
-    /// Until leaders refuse late writes, nothing stops the commit of a script without a key once it
-    /// waits in a link. So reads of these keys, one in each shard, must wait there instead.
-    pub(super) fn keys_to_probe(&self, batch: &CommitBatch) -> Vec<Key> {
-        let needs_probe = batch.commit.takes_data
-            && !batch.is_local
-            && !self.host.allows(Feature::Departures)
-            && batch.members.iter().any(|one| one.call.request.routing_key().is_none());
-        if !needs_probe {
-            return Vec::new();
-        }
-        let slots = self.host.slots();
-        let by_shard = batch.commit.keys.iter().map(|key| (slots.shard_of(key), key));
-        by_shard.collect::<IdMap<_, _>>().into_values().cloned().collect()
-    }
-
     /// Nothing of the batch was applied. The next pass knows which of its clients are gone.
     pub(super) fn repeat_after_departure(&mut self, batch: Box<CommitBatch>) {
         for Member { call, .. } in self.end_batch(batch) {

@@ -11,7 +11,7 @@ use flotilla_commands::{CallReply, LocalStore, Note};
 use flotilla_protocol::age::Age;
 use flotilla_protocol::home::{Home, HomeOfKeys, KeyHash};
 use flotilla_protocol::request::{Failure, FailureReason};
-use flotilla_types::{Feature, Key};
+use flotilla_types::Key;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Further calls are grouped before a later pass.
@@ -109,10 +109,7 @@ impl Scheduler {
         let age = ages.fold(own, Age::min);
         stats::add(&self.stats.reservations, 1);
         self.queue.begin_commit(&keys);
-        // Before that, only a timer ends the deadlocks with prepares that wait.
-        if self.host.allows(Feature::Ages) {
-            self.renew(&reservation);
-        }
+        self.renew(&reservation);
         let is_shared = !others.is_empty();
         let mut held =
             Box::new(Held { reservation, keys, age, is_shared, findings: Findings::default() });

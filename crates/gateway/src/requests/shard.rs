@@ -36,23 +36,20 @@ pub fn get_limited(shard: ShardId, keys: Vec<Key>, bytes_max: u32) -> TypedReque
     TypedRequest::new(read(shard, ShardRead::Part { part, known: None }), limited_rows)
 }
 
-/// Reserves the keys, and then reads them without a leadership check. An age needs `Feature::Ages`.
+/// Reserves the keys, and then reads them without a leadership check.
 pub fn reserve(
     shard: ShardId,
     id: ReservationId,
-    age: Option<Age>,
+    age: Age,
     keys: Vec<Key>,
     bytes_max: u32,
 ) -> TypedRequest<LimitedRows> {
     let part = gets(keys, bytes_max);
-    let reserve = match age {
-        Some(age) => ShardRead::ReserveByAge(Reserve { id, age, needs_rows: true, part }),
-        None => ShardRead::Reserve(id, part),
-    };
+    let reserve = ShardRead::ReserveByAge(Reserve { id, age, needs_rows: true, part });
     TypedRequest::new(read(shard, reserve), limited_rows)
 }
 
-/// Reads the keys without a leadership check. Needs `Feature::Ages`.
+/// Reads the keys without a leadership check.
 pub fn peek(shard: ShardId, keys: Vec<Key>, bytes_max: u32) -> TypedRequest<LimitedRows> {
     TypedRequest::new(read(shard, ShardRead::Peek(gets(keys, bytes_max))), limited_rows)
 }

@@ -107,17 +107,22 @@ fn step_of_a_scan_reads_only_its_keys() {
 }
 
 #[test]
-fn scan_misses_no_key_after_a_failover_or_an_upgrade() {
+fn scan_misses_no_key_after_a_failover() {
     let mut rig = rig_with_keys(300);
     let (cursor, _) = scan(&mut rig, "0");
     rig.state().cursors.clear();
     assert_eq!(count_keys_from(&mut rig, &cursor), 300);
+}
 
-    rig.state().format_level = Some(2);
-    let (cursor, keys) = scan(&mut rig, "0");
-    assert!(cursor.parse::<u64>().unwrap() <= 1 << 46);
-    rig.state().format_level = None;
-    assert_eq!(keys + count_keys_from(&mut rig, &cursor), 300);
+#[test]
+fn scan_that_begins_after_keys_continues_in_later_calls() {
+    let mut rig = rig_with_keys(300);
+    let script = "redis.call('keys', 'r:*') local step = redis.call('scan', 0, 'match', 'r:*') \
+                  return {tonumber(step[1]), #step[2]}";
+    let Array(step) = eval(&mut rig, script) else { panic!("not a step") };
+    let [Integer(cursor), Integer(100)] = step[..] else { panic!("{step:?}") };
+    assert!((1..=1 << 46).contains(&cursor));
+    assert_eq!(count_keys_from(&mut rig, &cursor.to_string()), 200);
 }
 
 #[test]

@@ -72,7 +72,6 @@ pub(super) struct State {
     pub(super) renewals: usize,
     pub(super) reserved: BTreeSet<Key>,
     pub(super) cursors: Vec<Key>,
-    pub(super) format_level: Option<u32>,
     /// The time by its own clock, until other nodes correct it.
     pub(super) lone_time: Option<Timestamp>,
     /// Those of `requests`.
@@ -495,10 +494,6 @@ impl Gateway for Node {
 
     fn limit_of(&self, database: Space) -> Option<Limit> {
         (self.0.borrow().cache == Some(database)).then_some(Limit { bytes_max: 0, is_cache: true })
-    }
-
-    fn format_level(&self) -> u32 {
-        self.0.borrow().format_level.unwrap_or(Feature::LongCalls.level())
     }
 
     fn cluster(&self) -> ClusterId {
