@@ -6,10 +6,10 @@ use bytes::Bytes;
 use flotilla_api::redis::{Frame, Protocol, Value};
 use flotilla_commands::{
     Blocking, Command, ConnectionCommand, Flags, Invocation, KeyspaceCommand, Parsed, Plain,
-    PubSubCommand, TrackingCommand,
+    PubSubCommand,
 };
 use flotilla_protocol::terms::Relief;
-use flotilla_types::{Feature, KeyAccess, planted_bug};
+use flotilla_types::{KeyAccess, planted_bug};
 use std::pin::pin;
 use std::rc::Rc;
 
@@ -130,7 +130,6 @@ impl Session<'_> {
         let node = &*self.service.node;
         self.user.check_rights(command.name, command, words, &parsed, database, node)?;
         self.relief = self.user.rights().map_or(Relief::None, Relief::of_user);
-        self.check_format_level(command, words, &parsed)?;
         if self.protocol == Protocol::Resp2 && !self.subscriptions.is_empty() {
             parsed = pubsub::restrict(command, words, parsed)?;
         }
@@ -169,38 +168,6 @@ impl Session<'_> {
         if !is_preparation {
             self.tracking.end_command();
         }
-    }
-
-    fn check_format_level(
-        &self,
-        command: &Command,
-        words: &[Bytes],
-        parsed: &Parsed,
-    ) -> Result<(), Value> {
-        let feature = match parsed {
-            _ if command.has(Flags::FUNCTIONS) => Feature::Functions,
-            _ if command.has(Flags::REDIS_8) => Feature::Redis8Commands,
-            Parsed::NeedsExecutor
-                if !self.service.node.allows(Feature::Redis8Commands)
-                    && command.is_from_redis_8(&words[1..]) =>
-            {
-                Feature::Redis8Commands
-            }
-            Parsed::NeedsExecutor if command.has(Flags::COMPARES) => Feature::Functions,
-            Parsed::NeedsExecutor if command.has(Flags::DOCUMENTS) => Feature::Documents,
-            _ if command.has(Flags::FIELD_DEADLINES) => Feature::FieldDeadlines,
-            Parsed::NeedsExecutor | Parsed::ScriptCache(_) | Parsed::PubSub(_) => Feature::Calls,
-            Parsed::Connection(ConnectionCommand::Select(database)) if !database.is_default() => {
-                Feature::Spaces
-            }
-            Parsed::Search(_) => Feature::Search,
-            Parsed::Tracking(TrackingCommand::On(_)) => Feature::CommandEvents,
-            _ => return Ok(()),
-        };
-        if self.service.node.allows(feature) {
-            return Ok(());
-        }
-        Err(Value::error(feature.refusal("this command")))
     }
 
     fn count(&self, command: &Command, parsed: &Parsed) {

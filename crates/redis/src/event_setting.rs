@@ -7,7 +7,7 @@ use flotilla_commands::Parsed;
 use flotilla_gateway::{Retry, requests};
 use flotilla_protocol::admin::{AdminAction, AdminRequest, AdminStatus};
 use flotilla_protocol::call::{Question, Topic};
-use flotilla_types::{Change, Edit, EventClasses, Feature, KeyAccess, Mutation, Operation, Rights};
+use flotilla_types::{Change, Edit, EventClasses, KeyAccess, Mutation, Operation, Rights};
 use std::time::Duration;
 
 /// How long `CONFIG SET` waits until all nodes obey it.
@@ -21,13 +21,6 @@ impl Service {
         classes: EventClasses,
         rights: &Rights,
     ) -> Result<(), Value> {
-        let node = &*self.node;
-        if !node.allows(Feature::CommandEvents) {
-            if EventClasses::UNSET.contains(classes) {
-                return Ok(());
-            }
-            return Err(Value::error(Feature::CommandEvents.refusal("this class of events")));
-        }
         let only_adds = !rights.allows_all_keys(KeyAccess::Write);
         let action = AdminAction::SetKeyspaceEvents { classes, only_adds };
         let request = AdminRequest { action, dry_run: false, token: None };

@@ -4,7 +4,7 @@ use crate::Service;
 use flotilla_commands::{CallRequest, Flags, Note};
 use flotilla_protocol::home::{Home, HomeOfKeys, HomeTable, KeyHash};
 use flotilla_protocol::request::{Cause, Failure};
-use flotilla_types::{Feature, Key, Timestamp};
+use flotilla_types::{Key, Timestamp};
 use std::borrow::Borrow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -67,10 +67,6 @@ impl Service {
 
     /// Also a call with one shard goes there. At its own leader, it would fail the home's commits.
     pub(crate) fn choose_home(&self, call: &mut CallRequest) {
-        // An executor of an earlier release would keep the reply in another shard than the ticket.
-        if call.waited_ms.is_some() && !self.node.allows(Feature::RoutedPops) {
-            return;
-        }
         if let Some(home) = self.home_of(call.keys()) {
             call.route = Some(home.key);
             call.hints.home_until = Some(home.until);

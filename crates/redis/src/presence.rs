@@ -5,7 +5,7 @@ use crate::{Node, Transport};
 use flotilla_commands::CallRequest;
 use flotilla_gateway::{note_closed, on_behalf_of};
 use flotilla_protocol::recipient::{ClientState, Presence, Recipient, TRUSTED_TIME};
-use flotilla_types::{Feature, Instant, planted_bug};
+use flotilla_types::{Instant, planted_bug};
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::rc::Rc;
@@ -72,12 +72,7 @@ impl PresenceWatch {
         );
         let presence = Arc::clone(&self.presence);
         if !call.takes_items() {
-            // Until executors learn of departures, only a cancellation keeps the items of a script.
-            let may_take = call.has_script()
-                && !self.has_lost_reader()
-                && !self.node.allows(Feature::Departures);
-            let client = Recipient::Client(presence);
-            return Some(if may_take { client.as_worker() } else { client });
+            return Some(Recipient::Client(presence));
         }
         let has_waited = call.waited_ms.is_some() || self.has_lost_reader();
         let trusted_until = if has_waited { Instant::ZERO } else { self.node.now() + TRUSTED_TIME };

@@ -7,7 +7,7 @@ use crate::script_cache::ScriptCache;
 use crate::{Blocked, Node, Stats, Subscribers};
 use flotilla_commands::CallLimits;
 use flotilla_gateway::{Admission, PoolQueue, UnreadReplies};
-use flotilla_types::{Feature, Pool, PoolId, Pools, Rng, Space};
+use flotilla_types::{Pool, PoolId, Pools, Rng};
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -135,11 +135,6 @@ impl Service {
     /// The memory for replies that one connection may plan with.
     pub fn reply_share(&self) -> usize {
         self.settings().connection_reply_bytes
-    }
-
-    /// Those that the cluster's format level allows.
-    pub fn databases(&self) -> impl Iterator<Item = Space> {
-        Space::databases().filter(|space| space.is_default() || self.node.allows(Feature::Spaces))
     }
 
     pub(crate) fn settings(&self) -> &Settings {

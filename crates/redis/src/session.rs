@@ -13,7 +13,7 @@ use flotilla_commands::{
     CallRequest, ClientCommand, Command, ConnectionCommand, Invocation, Limits, SubscriptionKind,
 };
 use flotilla_protocol::terms::Relief;
-use flotilla_types::{Feature, Space, Timestamp};
+use flotilla_types::{Space, Timestamp};
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::task::{Context, Poll};
@@ -140,7 +140,7 @@ impl<'a> Session<'a> {
                 let id = self.tools.run_client(ClientCommand::Id);
                 let is_replica = self.tools.is_replica() || self.tools.reported_outage().is_some();
                 let role = if is_replica { "replica" } else { "master" };
-                return Ok(hello(self.protocol, id, self.service.redis_version(), role));
+                return Ok(hello(self.protocol, id, role));
             }
             ConnectionCommand::Auth(credentials) => self.user.log_in(&credentials)?,
             ConnectionCommand::Select(database) => self.database = database,
@@ -202,17 +202,10 @@ impl<'a> Session<'a> {
     }
 }
 
-impl Service {
-    /// Clients must not choose the commands of 7.4 before an upgrade has finished.
-    pub fn redis_version(&self) -> &'static str {
-        if self.node.allows(Feature::Functions) { REDIS_VERSION } else { "7.2.0" }
-    }
-}
-
-fn hello(protocol: Protocol, id: Value, version: &str, role: &str) -> Value {
+fn hello(protocol: Protocol, id: Value, role: &str) -> Value {
     Value::Map(vec![
         ("server", Value::bulk("redis")),
-        ("version", Value::bulk(version)),
+        ("version", Value::bulk(REDIS_VERSION)),
         ("proto", Value::Integer(protocol as i64)),
         ("id", id),
         ("mode", Value::bulk("standalone")),
@@ -227,8 +220,7 @@ mod tests {
 
     #[test]
     fn hello_has_the_fields_of_redis() {
-        let Value::Map(fields) = hello(Protocol::Resp3, Value::Integer(1), REDIS_VERSION, "master")
-        else {
+        let Value::Map(fields) = hello(Protocol::Resp3, Value::Integer(1), "master") else {
             panic!("HELLO returns a map")
         };
         let names: Vec<&str> = fields.iter().map(|(name, _)| *name).collect();

@@ -4,7 +4,7 @@ use crate::RedisServer;
 use bytes::Bytes;
 use flotilla_api::redis::{Pattern, Value};
 use flotilla_gateway::Gateway;
-use flotilla_types::{EventClasses, Rights, parse_integer};
+use flotilla_types::{EventClasses, Rights, Space, parse_integer};
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 
 enum Change<'a> {
@@ -30,7 +30,7 @@ fn all(server: &RedisServer) -> Vec<(&'static str, Setting<'_>)> {
         ("appendfsync", fixed("always")),
         ("maxmemory", fixed(0)),
         ("maxmemory-policy", fixed("noeviction")),
-        ("databases", fixed(server.service.databases().count())),
+        ("databases", fixed(Space::databases().count())),
         ("maxclients", fixed(server.options.connections_max)),
         ("timeout", fixed(0)),
         ("proto-max-bulk-len", fixed(server.options.value_bytes_max)),

@@ -12,6 +12,7 @@ use flotilla_host::process::own_cpu_times;
 use flotilla_listener::redis_metrics::RedisMetrics;
 use flotilla_protocol::counts::DatabaseCounts;
 use flotilla_protocol::databases::DatabaseStatus;
+use flotilla_redis::REDIS_VERSION;
 use flotilla_redis::info_text::{is_named, is_shown, lines};
 use flotilla_redis::sentinel::Role;
 use flotilla_redis::{ErrorCounts, TrackingCounts};
@@ -102,10 +103,9 @@ fn identity(server: &RedisServer) -> String {
     let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_micros();
     let uptime = server.shared.since.elapsed().as_secs();
     let days = uptime / 86_400;
-    let redis_version = server.service.redis_version();
     let cluster = server.node.read_control(|control| control.cluster);
     format!(
-        "redis_version:{redis_version} flotilla_version:{version} redis_mode:standalone os:{os} \
+        "redis_version:{REDIS_VERSION} flotilla_version:{version} redis_mode:standalone os:{os} \
          arch_bits:{bits} multiplexing_api:{polling} process_id:{process} run_id:{run_id} \
          tcp_port:{port} server_time_usec:{now} uptime_in_seconds:{uptime} uptime_in_days:{days} \
          flotilla_cluster_id:{cluster}"

@@ -13,7 +13,7 @@ use flotilla_executor::{call_within, read, timeout_of};
 use flotilla_gateway::{LARGE_CALL_BYTES, on_behalf_of};
 use flotilla_protocol::recipient::Recipient;
 use flotilla_protocol::request::{Cause, Failure};
-use flotilla_types::{Feature, Outcome};
+use flotilla_types::Outcome;
 use std::time::Duration;
 
 /// Operators filter the lines of scripts by this name.
@@ -79,9 +79,7 @@ pub(crate) async fn send(
     if !is_read {
         service.choose_home(request);
     }
-    let is_return = !is_read
-        && session.returned_jobs.is_return(request)
-        && node.allows(Feature::DatabaseSettings);
+    let is_return = !is_read && session.returned_jobs.is_return(request);
     // The worker forgets the job when it gives up, so this call must not end with it.
     let (recipient, mut attempts) = if is_return {
         (None, Attempts::of_returned_job(node.now()))
@@ -92,8 +90,7 @@ pub(crate) async fn send(
     let mut promise = None;
     let result = loop {
         let result = if is_read {
-            request.reply_space =
-                space_max.filter(|_| node.allows(Feature::Sessions)).map(|bytes| bytes as u32);
+            request.reply_space = space_max.map(|bytes| bytes as u32);
             match send_read(request, session).await {
                 Err(failure) if failure.lacks_space() && space_max.is_none() => {
                     Box::pin(service.retry_for_space(async || send_read(request, session).await))
@@ -122,10 +119,8 @@ pub(crate) async fn send(
                     service.note_refusal_of_route(request, failure);
                     request.was_held_up |= failure.cause() == Some(Cause::Interrupted);
                 }
-                if node.allows(Feature::Ages) {
-                    let overdue = attempts.overdue_at(node.now()).as_millis();
-                    request.hints.overdue_ms = overdue.try_into().unwrap_or(u16::MAX);
-                }
+                let overdue = attempts.overdue_at(node.now()).as_millis();
+                request.hints.overdue_ms = overdue.try_into().unwrap_or(u16::MAX);
                 request.route = None;
             }
             Some(Remedy::Pause(time)) => {

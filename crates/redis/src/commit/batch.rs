@@ -86,13 +86,10 @@ impl Batch<'_> {
 
     pub(super) fn work(&self, source: Source, content: Content) -> Work {
         let is_joined = self.parts.len() > 1;
-        let reads = self.parts.iter().filter(|part| !part.writes).count();
         let mut work = Work {
-            format_level: self.session.service.node.format_level(),
-            writes: reads < self.parts.len(),
+            writes: self.parts.iter().any(|part| part.writes),
             is_joined,
             has_transaction: self.has_transaction(),
-            reads,
             is_one_unit: !is_joined && self.parts[0].is_one_unit(),
             ..Work::new(source, content)
         };

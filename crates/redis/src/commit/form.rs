@@ -2,15 +2,12 @@
 
 use crate::error::BatchError;
 use flotilla_protocol::session::KEPT_BYTES_MAX;
-use flotilla_types::Feature;
 
 /// A shard may refuse further edits of a transaction one by one, depending on their values.
 pub(super) const EDITS_MAX: usize = 32;
 /// Joined reads are divided if their keys keep changing, because together they would need locks.
 /// Up to this many keys stay together if one of the reads may need locks anyway.
 const LOCKED_READS_MAX: usize = 256;
-/// A call without units keeps only short replies for a failover, so few reads may join it.
-const UNKEPT_READS_MAX: usize = 64;
 /// A larger command or `MULTI` stays a transaction even if its keys are busy.
 const SMALL_OPERATIONS_MAX: usize = 64;
 const SMALL_BYTES_MAX: usize = 64 << 10;
@@ -64,14 +61,11 @@ pub(super) enum Content {
 pub(super) struct Work {
     pub(super) source: Source,
     pub(super) content: Content,
-    pub(super) format_level: u32,
     pub(super) writes: bool,
     /// Whether it has several parts, which the client has not asked to run at one moment.
     pub(super) is_joined: bool,
     /// Whether a part is a transaction by itself.
     pub(super) has_transaction: bool,
-    /// The number of parts that only read.
-    pub(super) reads: usize,
     /// Whether it has one part, whose writes watches need not see one by one.
     pub(super) is_one_unit: bool,
     pub(super) has_gets: bool,
@@ -106,7 +100,7 @@ fn first_form(work: &Work) -> Form {
         (Source::LargeCommand, _)
         | (Source::LoneCommand | Source::LoneMulti, Content::SetIfAbsent) => Form::FullTransaction,
         (Source::LoneMulti, Content::Plans) if !work.is_small() => Form::FullTransaction,
-        _ if work.needs_call() => choose_call(work),
+        _ if work.needs_call() => first_call(work),
         _ => first_form_of_plans(work),
     }
 }
@@ -114,22 +108,19 @@ fn first_form(work: &Work) -> Form {
 fn first_form_of_plans(work: &Work) -> Form {
     let limit_before_call = work.limit_before_call();
     let value_bytes_max = limit_before_call.into_iter().chain(work.space_for_values()).min();
-    if value_bytes_max.is_some() && !work.allows(Feature::Calls) {
-        return Form::Divide;
-    }
     // A call that only reads chooses by itself where it runs.
     if limit_before_call.is_some() && !work.writes {
-        return choose_call(work);
+        return first_call(work);
     }
     let may_share_commit = work.writes && (work.is_joined || work.is_small());
     if may_share_commit && work.has_home && (work.spans_shards || work.has_transaction) {
-        return choose_call(work);
+        return first_call(work);
     }
     let is_try = if work.writes {
-        may_share_commit && work.spans_shards && work.allows(Feature::Ages)
+        may_share_commit && work.spans_shards
     } else {
         let may_lock = work.has_transaction && work.operations <= LOCKED_READS_MAX;
-        work.spans_shards && work.is_joined && !may_lock && work.allows(Feature::Calls)
+        work.spans_shards && work.is_joined && !may_lock
     };
     if is_try || value_bytes_max.is_some() || work.source == Source::LoneMulti {
         Form::Transaction { is_try, value_bytes_max }
@@ -148,15 +139,14 @@ fn form_after(form: Form, error: &BatchError, work: &Work) -> Form {
         }
         // As a call, a write can share a commit with its rivals.
         Form::Transaction { is_try: true, .. } if error.has_met_busy_keys() => {
-            match choose_call(work) {
-                Form::Call { has_units, .. } if work.writes => {
-                    Form::Call { has_lost: true, has_units }
-                }
-                _ => Form::Divide,
+            if work.writes {
+                Form::Call { has_lost: true, has_units: work.has_units() }
+            } else {
+                Form::Divide
             }
         }
         Form::Transaction { value_bytes_max: Some(_), .. } if error.is_too_large() => {
-            if work.limit_before_call().is_some() { choose_call(work) } else { Form::Divide }
+            if work.limit_before_call().is_some() { first_call(work) } else { Form::Divide }
         }
         // A `MULTI` cannot be divided. As one unit, it needs the least.
         Form::Call { has_units: true, .. }
@@ -181,17 +171,8 @@ fn form_after(form: Form, error: &BatchError, work: &Work) -> Form {
     }
 }
 
-/// A call, or [`Form::Divide`] if the format level has none that suits the work.
-fn choose_call(work: &Work) -> Form {
-    let allows_units = work.allows(Feature::JoinedCalls);
-    // Without units, changes are lost to watches. Only the promised order is worth that.
-    if work.writes && work.is_joined && !allows_units {
-        let needs_executor = work.content == Content::NeedsExecutor;
-        if work.has_transaction || !needs_executor || work.reads > UNKEPT_READS_MAX {
-            return Form::Divide;
-        }
-    }
-    Form::Call { has_lost: false, has_units: work.writes && allows_units && !work.is_one_unit }
+fn first_call(work: &Work) -> Form {
+    Form::Call { has_lost: false, has_units: work.has_units() }
 }
 
 impl Work {
@@ -200,11 +181,9 @@ impl Work {
         Work {
             source,
             content,
-            format_level: 0,
             writes: false,
             is_joined: false,
             has_transaction: false,
-            reads: 0,
             is_one_unit: false,
             has_gets: false,
             fetch_limit: None,
@@ -216,8 +195,8 @@ impl Work {
         }
     }
 
-    fn allows(&self, feature: Feature) -> bool {
-        feature.is_allowed_at(self.format_level)
+    fn has_units(&self) -> bool {
+        self.writes && !self.is_one_unit
     }
 
     fn is_small(&self) -> bool {

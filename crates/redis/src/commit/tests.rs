@@ -28,7 +28,7 @@ fn up_to(bytes: u32) -> Form {
 }
 
 fn write(source: Source, content: Content) -> Work {
-    Work { format_level: 5, writes: true, operations: 2, ..Work::new(source, content) }
+    Work { writes: true, operations: 2, ..Work::new(source, content) }
 }
 
 fn read(source: Source) -> Work {
@@ -41,10 +41,6 @@ fn joined(content: Content) -> Work {
 
 fn spread(work: Work) -> Work {
     Work { spans_shards: true, ..work }
-}
-
-fn at_level(format_level: u32, work: Work) -> Work {
-    Work { format_level, ..work }
 }
 
 fn busy() -> BatchError {
@@ -157,6 +153,7 @@ fn joined_reads_take_no_locks() {
     row(with_multi(257), &[busy()], &[try_of_reads, Divide]);
     row(with_multi(256), &[busy()], &[up_to(SPACE), Fail]);
     row(Work { is_joined: false, ..reads(257) }, &[], &[up_to(SPACE)]);
+    row(Work { has_gets: false, ..reads(257) }, &[], &[TRY]);
 }
 
 #[test]
@@ -205,29 +202,6 @@ fn set_if_absent_is_a_call_only_in_a_pipeline() {
     row(spread(write(LoneMulti, SetIfAbsent)), &[busy()], &[FullTransaction, Fail]);
 }
 
-#[test]
-fn before_level_5_calls_have_no_units_and_writes_no_tries() {
-    row(at_level(4, spread(joined(Plans))), &[busy()], &[PLAIN, Fail]);
-    row(at_level(4, spread(write(LoneMulti, Plans))), &[busy()], &[TRANSACTION, Fail]);
-    let calls = at_level(4, joined(NeedsExecutor));
-    row(Work { reads: 64, ..calls }, &[], &[CALL]);
-    row(Work { reads: 65, ..calls }, &[], &[Divide]);
-    row(Work { has_transaction: true, ..calls }, &[], &[Divide]);
-    row(Work { has_transaction: true, writes: false, ..calls }, &[], &[CALL]);
-    let strings = at_level(4, joined(Plans));
-    row(Work { has_many_edits: true, ..strings }, &[], &[Divide]);
-    row(Work { has_gets: true, ..strings }, &[too_large()], &[up_to(KEPT), Divide]);
-}
-
-#[test]
-fn at_level_1_values_cannot_be_limited() {
-    row(at_level(1, read(LANE)), &[], &[Divide]);
-    row(at_level(1, read(WholeStep)), &[], &[PLAIN]);
-    let heads = Work { is_joined: true, has_gets: false, operations: 257, ..spread(read(LANE)) };
-    row(at_level(1, heads), &[], &[PLAIN]);
-    row(at_level(2, heads), &[], &[TRY]);
-}
-
 fn errors() -> Vec<BatchError> {
     let mut errors = vec![busy(), too_large(), no_space(), full_executor(), slowed_cache()];
     for error in errors.clone() {
@@ -249,7 +223,7 @@ fn check_rules(work: &Work, form: Form, errors: &[BatchError], sent: usize) {
         }
         Form::Transaction { .. } => assert_eq!(work.content, Plans, "{work:?}"),
         FullTransaction => assert_ne!(work.content, NeedsExecutor, "{work:?}"),
-        Form::Call { has_units, .. } => assert!(!has_units || work.format_level >= 5, "{work:?}"),
+        Form::Call { has_units, .. } => assert!(!has_units || work.writes, "{work:?}"),
     }
     assert!(sent < 3, "a fourth form: {work:?}");
     for error in errors {
@@ -268,25 +242,22 @@ fn all_work_ends_after_three_forms_and_repeats_no_effect() {
     let errors = errors();
     for source in [WholeStep, LANE, LoneMulti] {
         for content in [Plans, SetIfAbsent, NeedsExecutor] {
-            for format_level in [1, 2, 4, 5] {
-                for bits in 0..1 << 10 {
-                    let has = |bit: u32| bits & (1 << bit) != 0;
-                    let work = Work {
-                        format_level,
-                        writes: has(0),
-                        is_joined: has(1) && source == LANE,
-                        has_transaction: has(2),
-                        is_one_unit: has(3),
-                        has_gets: has(4),
-                        fetch_limit: (has(5) && format_level > 1).then_some(FETCHED),
-                        has_many_edits: has(6),
-                        spans_shards: has(7),
-                        has_home: has(8),
-                        operations: if has(9) { 300 } else { 2 },
-                        ..Work::new(source, content)
-                    };
-                    check_rules(&work, next_form(&work, None), &errors, 0);
-                }
+            for bits in 0..1 << 10 {
+                let has = |bit: u32| bits & (1 << bit) != 0;
+                let work = Work {
+                    writes: has(0),
+                    is_joined: has(1) && source == LANE,
+                    has_transaction: has(2),
+                    is_one_unit: has(3),
+                    has_gets: has(4),
+                    fetch_limit: has(5).then_some(FETCHED),
+                    has_many_edits: has(6),
+                    spans_shards: has(7),
+                    has_home: has(8),
+                    operations: if has(9) { 300 } else { 2 },
+                    ..Work::new(source, content)
+                };
+                check_rules(&work, next_form(&work, None), &errors, 0);
             }
         }
     }

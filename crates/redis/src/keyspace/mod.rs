@@ -17,7 +17,7 @@ use flotilla_protocol::scan::{ITEM_BYTES, ScanItem};
 use flotilla_protocol::transaction::CURSOR_BITS;
 use flotilla_search::Definition;
 use flotilla_types::{
-    Feature, Key, KeyRange, Purpose, Rng, SLOT_COUNT, ShardId, Slot, Slots, Space, ValueType,
+    Key, KeyRange, Purpose, Rng, SLOT_COUNT, ShardId, Slot, Slots, Space, ValueType,
 };
 use random_key::Sampler;
 
@@ -71,7 +71,7 @@ pub(crate) async fn run(
         }
         KeyspaceCommand::FlushAll => {
             let indexes = KeyRange::of_purpose(Purpose::Index);
-            return flush_with_indexes(indexes, service.databases(), service).await;
+            return flush_with_indexes(indexes, Space::databases(), service).await;
         }
     };
     reply.map_err(|failure| service.failure_reply(failure))
@@ -245,9 +245,7 @@ async fn flush_with_indexes(
     databases: impl IntoIterator<Item = Space>,
     service: &Service,
 ) -> Result<Value, Value> {
-    if service.node.allows(Feature::Search) {
-        flush([indexes], service).await?;
-    }
+    flush([indexes], service).await?;
     flush(databases.into_iter().map(KeyRange::all), service).await
 }
 

@@ -8,7 +8,7 @@ use crate::{Service, Session};
 use bytes::Bytes;
 use flotilla_api::redis::{ARGUMENTS_MAX, Value};
 use flotilla_commands::{Command, ConnectionCommand, Flags, Parsed, PubSubCommand};
-use flotilla_types::{Check, Expected, Feature, IdMap, Key, Operation, Space};
+use flotilla_types::{Check, Expected, IdMap, Key, Operation, Space};
 use futures_util::future::try_join_all;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -130,11 +130,6 @@ impl Multi {
         }
         // The checks of a transaction cannot see its own writes.
         let checks_own_write = conditional_keys(&parsed).any(|key| self.written.contains(key));
-        if checks_own_write && !service.node.allows(Feature::Calls) {
-            return Err(Value::error(
-                "MSETNX must come before other writes of its keys in a transaction",
-            ));
-        }
         if self.error.is_none() {
             let bytes = words.iter().map(Bytes::len).sum::<usize>();
             let has_pattern = matches!(parsed, Parsed::PubSub(PubSubCommand::ListChannels(..)));

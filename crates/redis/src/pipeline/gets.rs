@@ -75,9 +75,7 @@ impl Gets {
         let size = self.size_of_round(members.len(), space, service);
         let is_paused = self.is_paused || self.pause.is_on();
         // A batch would get a whole timeout again. The close of its client could end it for all.
-        let may_batch = waited < RETRY_TIME_MIN
-            && !session.presence.is_closed()
-            && service.node.allows(Feature::GetBatches);
+        let may_batch = waited < RETRY_TIME_MIN && !session.presence.is_closed();
         if is_paused || !may_batch || size.count < members.len() || !size.suits_batches() {
             return waited;
         }
@@ -110,8 +108,7 @@ impl Gets {
     ) {
         let service = session.service;
         let is_paused = self.is_paused || self.pause.is_on();
-        let mut may_batch =
-            (!is_paused || open.len() > SINGLES_MAX) && service.node.allows(Feature::GetBatches);
+        let mut may_batch = !is_paused || open.len() > SINGLES_MAX;
         let mut waited = service.time_spent.get();
         // A batch would get a whole timeout again.
         may_batch &= waited < RETRY_TIME_MIN;

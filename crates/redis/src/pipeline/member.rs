@@ -10,7 +10,7 @@ use flotilla_commands::{
     ConnectionCommand, Flags, Invocation, Parsed, TrackingCommand, reply_bytes,
 };
 use flotilla_protocol::keyspace::SlotMap;
-use flotilla_types::{Feature, Operation, ShardId, Slot, Transaction};
+use flotilla_types::{Operation, ShardId, Slot, Transaction};
 
 /// A larger `MULTI`, or command on strings, runs alone.
 const BYTES_MAX: usize = 2 << 20;
@@ -156,9 +156,7 @@ impl Session<'_> {
         match parsed {
             Parsed::Reply(_) | Parsed::NeedsExecutor => true,
             Parsed::Keys(plan) => fits(&plan.operations),
-            Parsed::SetIfAbsent(puts) => {
-                fits(puts) && self.service.node.allows(Feature::JoinedCalls)
-            }
+            Parsed::SetIfAbsent(puts) => fits(puts),
             Parsed::Exec => self.may_join_whole(&self.multi),
             _ => false,
         }

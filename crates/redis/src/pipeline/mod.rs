@@ -35,7 +35,7 @@ use flotilla_api::redis::Value;
 use flotilla_commands::{Invocation, Parsed, reply_bytes};
 use flotilla_protocol::keyspace::SlotMap;
 use flotilla_protocol::request::{Failure, FailureReason};
-use flotilla_types::{Feature, Operation, Permit, SMALL_BYTES_MAX, Transaction};
+use flotilla_types::{Operation, Permit, SMALL_BYTES_MAX, Transaction};
 use gets::Gets;
 use member::Member;
 use packed::Packed;
@@ -240,10 +240,7 @@ impl<'a> Pipeline<'a> {
         let mut start = 0;
         for end in order::section_ends(&self.members) {
             let is_one_batch = order::is_one_batch(&self.members[start..end]);
-            // Before sessions, a call cannot be given a space.
-            let first_stride =
-                || if service.node.allows(Feature::Sessions) { Stride::ALL } else { Stride::FEW };
-            let mut stride = first_stride();
+            let mut stride = Stride::ALL;
             let mut held = None;
             while start < end {
                 let rest = &mut self.members[start..end];
@@ -278,7 +275,7 @@ impl<'a> Pipeline<'a> {
                     .await;
                 stride.adapt(&progress, service.reply_share().min(space));
                 if has_waited_in_vain.get() && !had_waited {
-                    stride = first_stride();
+                    stride = Stride::ALL;
                 }
 
                 let ready = rest.iter().take_while(|member| !member.is_open()).count();

@@ -140,10 +140,8 @@ impl Pipeline<'_> {
         let fits = plain.put.is_none_or(|put| words[put.value_at].len() <= BATCHED_BYTES_MAX);
         let may_join = match self.packed.kind() {
             Some(kind) => kind == kind_of(&plain),
-            None if plain.put.is_none() => {
-                !self.gets.pause.is_on() && self.service.node.allows(Feature::GetBatches)
-            }
-            None => !self.pause_of_puts.is_on() && self.service.node.allows(Feature::PutBatches),
+            None if plain.put.is_none() => !self.gets.pause.is_on(),
+            None => !self.pause_of_puts.is_on(),
         };
         (fits && may_join && session.allows_plain(&plain, words[1])).then_some(plain)
     }

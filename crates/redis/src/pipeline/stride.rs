@@ -19,7 +19,6 @@ pub(super) struct Progress {
 
 impl Stride {
     pub(super) const ALL: Stride = Stride { count: usize::MAX, ceiling: usize::MAX };
-    pub(super) const FEW: Stride = Stride { count: 64, ceiling: 64 };
 
     /// The replies of the next step should have about `desired_bytes`.
     pub(super) fn adapt(&mut self, progress: &Progress, desired_bytes: usize) {

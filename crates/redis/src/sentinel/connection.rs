@@ -204,7 +204,7 @@ impl<'a> SentinelConnection<'a> {
         let SentinelConnection { sentinel, node, .. } = *self;
         let master = sentinel.find_master(self.bucket, node).await;
         self.dismiss_subscriber_without(master.as_ref());
-        let messages = self.subscriber.catch_up(&View::new(sentinel, self.node, master.as_ref()));
+        let messages = self.subscriber.catch_up(&View::new(sentinel, master.as_ref()));
         self.append(messages);
         master
     }
@@ -217,7 +217,7 @@ impl<'a> SentinelConnection<'a> {
         }
         let SentinelConnection { sentinel, node, .. } = *self;
         let master = sentinel.find_master(self.bucket, node).await;
-        let shares_fate = View::new(sentinel, self.node, master.as_ref()).shares_fate_of_master();
+        let shares_fate = View::new(sentinel, master.as_ref()).shares_fate_of_master();
         if !shares_fate {
             *steering = Steering::OtherNode;
         } else if let Some(delay) = steering.handle_own_node(node.now())? {
@@ -245,7 +245,7 @@ impl<'a> SentinelConnection<'a> {
         {
             let needs_none =
                 self.replica_questions.needs_none(&self.library, words, self.node.now());
-            let mut view = View::new(sentinel, self.node, master);
+            let mut view = View::new(sentinel, master);
             view.lists_replicas &= !needs_none;
             return Ok(vec![view.answer(arguments)?]);
         }
@@ -280,15 +280,13 @@ impl<'a> SentinelConnection<'a> {
         let expects_messages = self.protocol == Protocol::Resp2 && self.is_subscribed();
         let reply = match command.parse(words, LIMITS, Space::DEFAULT) {
             Parsed::Reply(error @ Value::Error(_)) => error,
-            _ if command.name == "role" => View::new(sentinel, self.node, master).role(),
+            _ if command.name == "role" => View::new(sentinel, master).role(),
             _ if command.has(Flags::PING) && expects_messages => {
                 let text = words.get(1).cloned().unwrap_or_default();
                 Value::Array(vec![Value::bulk("pong"), Value::Bulk(text)])
             }
             Parsed::Reply(reply) => reply,
-            Parsed::Server(ServerCommand::Info(asked)) => {
-                View::new(sentinel, self.node, master).info(&asked)
-            }
+            Parsed::Server(ServerCommand::Info(asked)) => View::new(sentinel, master).info(&asked),
             Parsed::PubSub(PubSubCommand::Subscribe(kind, names)) => {
                 if !(self.client.stay)() {
                     self.has_ended = true;

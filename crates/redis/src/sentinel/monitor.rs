@@ -6,7 +6,7 @@ use bytes::Bytes;
 use core::net::IpAddr;
 use flotilla_gateway::{requests, timeout_at};
 use flotilla_protocol::sentinel::{Announcement, Bucket};
-use flotilla_types::{Feature, Instant};
+use flotilla_types::Instant;
 use futures_util::future::join;
 use std::time::Duration;
 
@@ -119,9 +119,6 @@ impl Sentinel {
     }
 
     pub(super) async fn announce(&self, node: &dyn SentinelNode) {
-        if !node.allows(Feature::Sentinels) {
-            return;
-        }
         let question = self.directory().announcement(node.now()).to_question();
         // A node that misses it gets the next one.
         let _ = requests::ask_all_nodes(question).send(node, CONFIRM_TIME_MAX).await;

@@ -1,14 +1,12 @@
 //! The replies to `SENTINEL`, `INFO` and `ROLE`.
 
 use super::Sentinel;
-use super::SentinelNode;
 use super::directory::{Directory, Master, Peer};
 use crate::REDIS_VERSION;
 use crate::info_text::{host_and_port, is_shown, lines, long_id};
 use bytes::Bytes;
 use flotilla_api::redis::Value;
 use flotilla_protocol::sentinel::Announcement;
-use flotilla_types::Feature;
 use flotilla_types::NodeId;
 use std::sync::MutexGuard;
 
@@ -37,13 +35,8 @@ pub(super) fn no_master() -> Value {
 }
 
 impl<'a> View<'a> {
-    pub(super) fn new(
-        sentinel: &'a Sentinel,
-        node: &dyn SentinelNode,
-        master: Option<&'a Master>,
-    ) -> View<'a> {
-        let lists_replicas = sentinel.lists_replicas && node.allows(Feature::SentinelRoles);
-        View { directory: sentinel.directory(), master, lists_replicas }
+    pub(super) fn new(sentinel: &'a Sentinel, master: Option<&'a Master>) -> View<'a> {
+        View { directory: sentinel.directory(), master, lists_replicas: sentinel.lists_replicas }
     }
 
     /// Each with whether it serves. StackExchange.Redis must also know those that are down.

@@ -10,7 +10,7 @@ use crate::known_clients::Need;
 use core::net::IpAddr;
 use flotilla_gateway::timeout_at;
 use flotilla_protocol::sentinel::Referral;
-use flotilla_types::{Feature, Instant};
+use flotilla_types::Instant;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -90,9 +90,6 @@ impl Sentinel {
         expectation: Expectation<'_>,
         node: &dyn SentinelNode,
     ) {
-        if !node.allows(Feature::SentinelRoles) {
-            return;
-        }
         let until = node.now() + expectation.lifetime();
         let is_new = self.directory().referrals.add(expectation.referral(client), until);
         if is_new {

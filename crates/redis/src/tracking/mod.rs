@@ -13,7 +13,7 @@ use flotilla_api::redis::{Protocol, Value};
 use flotilla_commands::{Command, Flags, Parsed, TrackingCommand, TrackingMode, TrackingOptions};
 use flotilla_gateway::requests;
 use flotilla_protocol::call::{Question, Topic};
-use flotilla_types::{DatabaseSet, Feature, KEY_BYTES_MAX, KeyAccess, Space};
+use flotilla_types::{DatabaseSet, KEY_BYTES_MAX, KeyAccess, Space};
 use std::sync::Weak;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
@@ -242,13 +242,9 @@ impl Enabled {
 /// Lets the caching clients of all nodes drop their keys at once. Those that they read again
 /// during the flush are invalidated as usual.
 pub(crate) async fn announce_flush(database: Option<Space>, service: &Service) {
-    if service.node.allows(Feature::CommandEvents) {
-        let question = Question {
-            topic: Topic::Flush,
-            body: database.map(Space::number).into_iter().collect(),
-        };
-        let _ = requests::ask_all_nodes(question).send(&*service.node, FLUSH_NOTICE_TIME).await;
-    }
+    let question =
+        Question { topic: Topic::Flush, body: database.map(Space::number).into_iter().collect() };
+    let _ = requests::ask_all_nodes(question).send(&*service.node, FLUSH_NOTICE_TIME).await;
 }
 
 fn may_read(command: &Command) -> bool {
