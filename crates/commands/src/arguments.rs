@@ -15,8 +15,6 @@ pub struct Limits {
     pub value_bytes_max: usize,
     /// A time to live must not overflow from now.
     pub now: Timestamp,
-    /// It is up to date only for commands with [`Flags::LISTS_FEATURES`].
-    pub format_level: u32,
 }
 
 /// The arguments after the name of a command. Their number matches its arity.

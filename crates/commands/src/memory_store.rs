@@ -23,7 +23,6 @@ pub struct MemoryStore {
     pub space: Space,
     pub protocol: Protocol,
     pub limits: CallLimits,
-    pub format_level: u32,
     /// Whether detached pages stay until [`MemoryStore::sweep`].
     pub delays_sweeps: bool,
     scripts: Scripts,
@@ -47,7 +46,6 @@ impl MemoryStore {
             space: Space::DEFAULT,
             protocol: Protocol::Resp2,
             limits,
-            format_level: u32::MAX,
             delays_sweeps: false,
             scripts: Scripts::new(SCRIPT_STATE_BYTES),
             rows: BTreeMap::new(),
@@ -205,7 +203,7 @@ impl MemoryStore {
             local_store: &NoReplicas,
             scripts: &self.scripts,
             limits: &self.limits,
-            format_level: self.format_level,
+            format_level: u32::MAX,
         };
         let mut pass = Pass::new(environment);
         let result = run(&mut pass, &attempt);

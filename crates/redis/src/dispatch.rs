@@ -114,9 +114,6 @@ impl Session<'_> {
         if !command.has(Flags::NO_AUTH) {
             self.user.check_login(command.name)?;
         }
-        if command.has(Flags::LISTS_FEATURES) {
-            self.limits.format_level = self.service.node.format_level();
-        }
         let database = self.multi.database().unwrap_or(self.database);
         let mut parsed = match self.refusal_of_cluster(words) {
             Some(error) => Parsed::Reply(error),

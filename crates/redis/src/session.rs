@@ -64,7 +64,6 @@ impl<'a> Session<'a> {
             limits: Limits {
                 value_bytes_max: service.settings().value_bytes_max,
                 now: Timestamp(0),
-                format_level: 0,
             },
             tools,
         }

@@ -2,17 +2,14 @@
 //! needs no state, and is valid on every node.
 //!
 //! Lua prints only 14 digits of a number. So a step ends with a *bucket*, the hashes whose first 32
-//! bits are equal, and a short cursor is the number of the next bucket. Before
-//! `Feature::ShortCursors`, a cursor is a whole hash, but always above the short ones. So a scan
-//! can continue after an upgrade. A node that takes a short cursor for a hash only repeats members.
+//! bits are equal, and a cursor is the number of the next bucket.
 
 use crate::tree::{Collection, Direction, ITEM_WORK, Item, Tree};
 use crate::{Context, Stop};
 use bytes::Bytes;
-use flotilla_types::{Feature, Tag};
+use flotilla_types::Tag;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// JavaScript keeps a cursor of this size exactly.
 const HASH_BITS: u32 = 53;
 const HASH_BYTES: usize = 7;
 const BUCKETS: u64 = 1 << 32;
@@ -75,9 +72,8 @@ pub(super) fn scan(
     cursor: u64,
     count: u64,
 ) -> Result<Batch<Item>, Stop> {
-    let has_short_cursors = cx.allows(Feature::ShortCursors);
-    let is_short = has_short_cursors && cursor < BUCKETS;
-    let first = if is_short { cursor * HASHES_PER_BUCKET } else { cursor.min(1 << HASH_BITS) };
+    // A cursor that no step returns starts the scan again, so that it misses no member.
+    let first = if cursor < BUCKETS { cursor * HASHES_PER_BUCKET } else { 0 };
     let start = collection.rank(cx, tree, &prefix(first))?;
     let mut items = collection.batch(cx, tree, start..u64::MAX, Direction::Forward, count)?;
     let end = start + items.len() as u64;
@@ -87,12 +83,10 @@ pub(super) fn scan(
     {
         // The step includes all members that its cursor cannot separate from the last one.
         let after = hash(collection, &member(&last.key)) + 1;
-        let unit = hashes_per_cursor(cx);
-        let next =
-            if has_short_cursors { after.next_multiple_of(unit) } else { after.max(BUCKETS) };
+        let next = after.next_multiple_of(HASHES_PER_BUCKET);
         let next_rank = collection.rank(cx, tree, &prefix(next))?;
         items.extend(collection.items(cx, tree, end..next_rank)?);
-        cursor = next % (1 << HASH_BITS) / unit;
+        cursor = next / HASHES_PER_BUCKET % BUCKETS;
     }
     for item in &mut items {
         item.key = member(&item.key);
@@ -101,12 +95,8 @@ pub(super) fn scan(
 }
 
 /// Whether a scan that has reached this cursor has passed the member.
-pub(super) fn is_before(cx: &Context, collection: &Collection, member: &[u8], cursor: u64) -> bool {
-    cursor == 0 || hash(collection, member) / hashes_per_cursor(cx) < cursor
-}
-
-fn hashes_per_cursor(cx: &Context) -> u64 {
-    if cx.allows(Feature::ShortCursors) { HASHES_PER_BUCKET } else { 1 }
+pub(super) fn is_before(collection: &Collection, member: &[u8], cursor: u64) -> bool {
+    cursor == 0 || hash(collection, member) / HASHES_PER_BUCKET < cursor
 }
 
 fn hash(collection: &Collection, member: &[u8]) -> u64 {

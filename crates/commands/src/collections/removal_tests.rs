@@ -64,8 +64,6 @@ fn compare_with_one_row(templates: &str, observe: impl Fn(&mut MemoryStore) -> S
         model.limits.small_items_max = 1 << 20;
         model.limits.page_bytes = 1 << 20;
         for step in 0..200 {
-            // The first cluster stays at level 2. In the others, a node may not know the level yet.
-            paged.format_level = if seed == 0 || rng.chance(1, 10) { 2 } else { 3 };
             let mut lines = Vec::new();
             for _ in 0..rng.between(1, 3) {
                 let choice = if rng.chance(1, 25) { &on_keys[..] } else { &templates };
@@ -87,7 +85,6 @@ fn compare_with_one_row(templates: &str, observe: impl Fn(&mut MemoryStore) -> S
                 sweep_and_check(&mut paged);
             }
         }
-        assert!(seed > 0 || stale_steps + marked_steps == 0, "level 2 has no new formats");
     }
     assert!(marked_steps > 30, "{marked_steps}");
     stale_steps
@@ -167,9 +164,6 @@ fn removals_far_above_the_limits_of_a_call_read_few_pages() {
     for (value_type, removals) in cases {
         let mut store = crowded_store(value_type);
         for (line, expected) in removals {
-            store.format_level = 2;
-            assert!(show(&store.run(line)).contains("the limit"), "{line}");
-            store.format_level = 3;
             let (reply, _, pages) = run_remotely(&mut store, line);
             assert_eq!(show(&reply), *expected, "{line}");
             assert!(pages < 120, "{line}: {pages} pages");

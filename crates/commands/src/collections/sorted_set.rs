@@ -6,7 +6,7 @@ use super::score::{self, SCORE_BYTES};
 use crate::tree::{Collection, Direction, ITEM_WORK, Index, Item, Tree, gather};
 use crate::{Context, Stop};
 use bytes::{Buf, Bytes};
-use flotilla_types::{Feature, Key, ValueType};
+use flotilla_types::{Key, ValueType};
 use std::ops::Range;
 
 const BY_SCORE: Tree = Tree(0);
@@ -210,8 +210,7 @@ impl SortedSet {
     ) -> Result<Vec<Scored>, Stop> {
         let ranks = end.take(&mut (0..self.len()), count);
         let members = self.range(cx, ranks.clone())?;
-        let may_be_many = members.len() > 1 && cx.allows(Feature::DeferredRemovals);
-        if !may_be_many || !self.try_remove_many(cx, ranks.clone())? {
+        if members.len() <= 1 || !self.try_remove_many(cx, ranks.clone())? {
             self.remove_each(cx, ranks, &members)?;
         }
         Ok(end.order(members))

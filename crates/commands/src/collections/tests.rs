@@ -33,7 +33,7 @@ pub(super) fn scan(
     for _ in 0..1000 {
         let mut reply = texts(&store.run(&format!("{command} k {cursor}")));
         cursor = reply.remove(0).parse().unwrap();
-        assert!(cursor < if store.format_level > 2 { 10u64.pow(14) } else { 1 << 53 });
+        assert!(cursor < 10u64.pow(14));
         found.extend(reply);
         if cursor == 0 {
             return found;
@@ -322,15 +322,10 @@ fn a_script_can_keep_a_cursor_as_a_number() {
 }
 
 #[test]
-fn a_scan_misses_nothing_while_nodes_learn_the_format_level() {
-    for levels in [&[2; 99][..], &[2, 2, 2], &[3, 3, 2, 3, 2, 2]] {
-        let mut store = MemoryStore::default();
-        fill(&mut store, "SADD k", "#", 300);
-        store.format_level = levels[0];
-        let mut later = levels[1..].iter();
-        let found =
-            scan(&mut store, "SSCAN", |store| store.format_level = *later.next().unwrap_or(&3));
-        assert_eq!(BTreeSet::from_iter(&found).len(), 300);
-        assert_eq!(found.len() == 300, levels.is_sorted());
+fn scan_with_a_cursor_that_no_step_returns_starts_again() {
+    let mut store = MemoryStore::default();
+    fill(&mut store, "SADD k", "#", 300);
+    for cursor in [1 << 32, 1 << 53, u64::MAX] {
+        assert_eq!(store.run(&format!("SSCAN k {cursor}")), store.run("SSCAN k 0"));
     }
 }

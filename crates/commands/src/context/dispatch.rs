@@ -11,7 +11,6 @@ use crate::{
 };
 use bytes::Bytes;
 use flotilla_api::redis::Value;
-use flotilla_types::Feature;
 
 /// The work of finding and parsing a command.
 const COMMAND_UNITS: usize = 20;
@@ -58,11 +57,7 @@ impl Context<'_> {
     }
 
     pub(crate) fn argument_limits(&self) -> Limits {
-        Limits {
-            value_bytes_max: self.limits().value_bytes_max,
-            now: self.now(),
-            format_level: self.environment.format_level,
-        }
+        Limits { value_bytes_max: self.limits().value_bytes_max, now: self.now() }
     }
 
     fn run_invocation(&mut self, invocation: &Invocation) -> Result<Value, Stop> {
@@ -74,10 +69,6 @@ impl Context<'_> {
     }
 
     fn act(&mut self, command: &Command, arguments: &Arguments) -> Result<Value, Stop> {
-        // A script must not work or fail by the release of the node that runs it.
-        if !self.allows(Feature::Redis8Commands) && command.is_from_redis_8(arguments.words) {
-            return Err(Stop::error(Feature::Redis8Commands.refusal("this command")));
-        }
         let call = match command.action {
             Action::Run(runner) | Action::Both(_, runner) => return runner(self, arguments),
             Action::Parse(parser) => parser(arguments)?,

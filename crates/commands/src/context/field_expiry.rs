@@ -2,7 +2,7 @@
 
 use super::{Context, Stop};
 use crate::events::EventRule;
-use flotilla_types::{Feature, Key, Timestamp, Ttl};
+use flotilla_types::{Key, Timestamp, Ttl};
 
 impl Context<'_> {
     /// The time for the fields of this key. If the clock of a shard is ahead, it counts for the
@@ -17,9 +17,6 @@ impl Context<'_> {
 
     /// The deadline for a field of this key, in the time of [`Context::time_of`].
     pub(crate) fn field_deadline(&self, key: &Key, ttl: Ttl) -> Result<Timestamp, Stop> {
-        if !self.allows(Feature::FieldDeadlines) {
-            return Err(Stop::error(Feature::FieldDeadlines.refusal("the deadline of a field")));
-        }
         let time = self.time_of(key);
         let knows_time = self.node_time != Timestamp(0);
         match ttl {

@@ -18,7 +18,7 @@ use crate::context::Timer;
 use crate::error_kind::LIMIT_OF;
 use crate::{CallLimits, CallReply, CallRequest, Context, LocalStore, Scripts, Source, Stop};
 use flotilla_api::redis::Value;
-use flotilla_types::{Check, ColdSort, EventClasses, Expected, Feature, Instant, Key, Timestamp};
+use flotilla_types::{Check, ColdSort, EventClasses, Expected, Instant, Key, Timestamp};
 use groups::{Groups, Load};
 use overlay::{Base, Overlay};
 use std::time::Duration;
@@ -91,9 +91,7 @@ pub struct Commits {
 impl<'a> Pass<'a> {
     pub fn new(environment: Environment<'a>) -> Pass<'a> {
         let mut overlay = Overlay::default();
-        if Feature::Amendments.is_allowed_at(environment.format_level) {
-            overlay.amended_bytes_min = Some(environment.limits.page_bytes);
-        }
+        overlay.amended_bytes_min = environment.limits.page_bytes;
         Pass {
             environment,
             cpu_start: environment.local_store.cpu_time(),

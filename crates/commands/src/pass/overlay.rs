@@ -147,8 +147,8 @@ pub(crate) struct Overlay {
     /// Those after this many were replaced by the current unit.
     earlier_states: usize,
     pub(super) amendments: Vec<Amendment>,
-    /// Only longer strings are amended. `None` if the format level does not allow it.
-    pub(super) amended_bytes_min: Option<usize>,
+    /// Only longer strings are amended.
+    pub(super) amended_bytes_min: usize,
     /// The classes of the events that calls add.
     pub(crate) recorded: EventClasses,
     /// The rows that the current call has read with [`crate::Context::premise`].
@@ -333,7 +333,7 @@ impl Overlay {
         let State { id, row, stamp } = &mut self.states[previous];
         let entry = &mut self.entries[*id];
         let (Some(old), Some(new)) = (row, &entry.row) else { return };
-        let is_large = self.amended_bytes_min.is_some_and(|min| old.value.len() > min);
+        let is_large = old.value.len() > self.amended_bytes_min;
         let is_edit = old.is_string()
             && new.is_string()
             && old.ttl == new.ttl

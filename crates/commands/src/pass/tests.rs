@@ -26,7 +26,7 @@ fn run_pass(
         local_store: &NoReplicas,
         scripts,
         limits: &store.limits,
-        format_level: store.format_level,
+        format_level: u32::MAX,
     });
     let attempts = requests.iter().zip(seed..).map(|(request, seed)| Attempt {
         request,
@@ -144,9 +144,8 @@ fn calls_share_a_write_only_while_they_edit_one_collection() {
 #[test]
 fn joined_call_that_would_flood_the_history_is_refused() {
     let mut store = MemoryStore::default();
-    store.format_level = 5;
     store.run("SETRANGE a 2000000 x");
-    let whole = request(&store, &["APPEND a x"; 40].join(";"));
+    let whole = request(&store, &["BITOP NOT a a"; 40].join(";"));
     let joined = CallRequest { units: (0..40).collect(), ..whole.clone() };
     assert_eq!(CallRequest::decode(joined.encode()).as_ref(), Ok(&joined));
     assert!(joined.encode().starts_with(b"\x08\x28\0\0\0\0\0\0\0\x01\0\0\0"));
@@ -178,26 +177,15 @@ fn joined_edits_of_a_large_string_keep_only_its_first_and_last_state() {
 }
 
 #[test]
-fn joined_call_that_replaces_a_large_string_too_often_is_refused() {
-    let mut store = MemoryStore::default();
-    store.run("SETRANGE a 2000000 x");
-    let call = joined(&store, (0..40).map(|_| "BITOP NOT a a".to_owned()));
-    assert_matches!(store.call(&call), CallReply::Refused(_));
-}
-
-#[test]
-fn amendments_begin_at_level_6_and_stay_below_the_size_of_their_string() {
+fn amendments_stay_below_the_size_of_their_string() {
     let mut store = MemoryStore::default();
     store.run("SETRANGE a 7999 x");
     let texts = Vec::from_iter((0..120).map(|number| format!("SETBIT a {number} 1")));
     // Each takes 80 bytes, so the 102nd state is whole again.
-    for (level, expected) in [(5, 0), (6, 118)] {
-        store.format_level = level;
-        let pipeline = run_pass(&store, &[joined(&store, texts.iter().cloned())], 0).1;
-        let clients = commits_of(&store, &Vec::from_iter(texts.iter().map(String::as_str)));
-        assert_eq!(amendments_in(&pipeline.commits[0]), expected);
-        assert_eq!(amendments_in(&clients.commits[0]), expected);
-    }
+    let pipeline = run_pass(&store, &[joined(&store, texts.iter().cloned())], 0).1;
+    let clients = commits_of(&store, &Vec::from_iter(texts.iter().map(String::as_str)));
+    assert_eq!(amendments_in(&pipeline.commits[0]), 118);
+    assert_eq!(amendments_in(&clients.commits[0]), 118);
 }
 
 #[test]
@@ -214,7 +202,7 @@ fn refused_call_leaves_the_amendments_of_earlier_ones() {
 }
 
 #[test]
-fn pages_are_patched_from_level_6() {
+fn pages_are_patched() {
     let mut store = MemoryStore::default();
     for hundred in 0..100 {
         let members = (0..100).map(|one| format!(" {0} member{0}", 100 * hundred + one));
@@ -222,35 +210,19 @@ fn pages_are_patched_from_level_6() {
     }
     let texts = Vec::from_iter((0..30).map(|at| format!("ZINCRBY z 777 member{}", at * 311)));
     let texts = Vec::from_iter(texts.iter().map(String::as_str));
-    let mut page_bytes = Vec::new();
-    for level in [5, 6] {
-        store.format_level = level;
-        let commit = commits_of(&store, &texts).commits.remove(0);
-        let pages = Vec::from_iter(
-            commit.transaction.mutations().filter(|write| Pages::of_key(&write.key).is_some()),
-        );
-        let is_patch = |write: &&Mutation| matches!(write.as_edit(), Some(Edit::Patch { .. }));
-        assert_eq!(pages.iter().any(is_patch), level == 6);
-        page_bytes.push(pages.iter().map(|write| write.encoded_bytes()).sum::<usize>());
-    }
-    assert!(page_bytes[1] < page_bytes[0], "{page_bytes:?}");
+    let commit = commits_of(&store, &texts).commits.remove(0);
+    let mut pages =
+        commit.transaction.mutations().filter(|write| Pages::of_key(&write.key).is_some());
+    assert!(pages.any(|write| matches!(write.as_edit(), Some(Edit::Patch { .. }))));
 }
 
 #[test]
-fn distant_bits_are_patched_from_level_5() {
+fn distant_bits_are_patched() {
     let mut store = MemoryStore::default();
     store.run("SETRANGE a 1000000 x");
-    for (level, is_short) in [(4, false), (5, true)] {
-        store.format_level = level;
-        let commits =
-            commits_of(&store, &["SETBIT a 1 1; SETBIT a 9000000 1; SETBIT b 9000000 1"]).commits;
-        assert!(
-            commits[0]
-                .transaction
-                .mutations()
-                .all(|write| (write.encoded_bytes() < 100) == is_short)
-        );
-    }
+    let commits =
+        commits_of(&store, &["SETBIT a 1 1; SETBIT a 9000000 1; SETBIT b 9000000 1"]).commits;
+    assert!(commits[0].transaction.mutations().all(|write| write.encoded_bytes() < 100));
 }
 
 #[test]
@@ -376,7 +348,7 @@ fn deadline_stays_absolute_while_the_time_of_the_node_is_unknown() {
         local_store: &NoReplicas,
         scripts,
         limits: &store.limits,
-        format_level: store.format_level,
+        format_level: u32::MAX,
     });
     let deadline = Timestamp(store.now().0 + 5_000);
     let attempt = Attempt {

@@ -4,7 +4,7 @@
 use super::overlay::{Amendment, Base, Entry, EntryId, State, UnitNumber};
 use super::{Commit, Environment};
 use crate::{Event, EventRecord, Row};
-use flotilla_types::{Change, ColdSort, Edit, Feature, Lifetime, Pages, Patch, planted_bug};
+use flotilla_types::{Change, ColdSort, Edit, Lifetime, Pages, Patch, planted_bug};
 use std::collections::BTreeMap;
 
 /// Strings up to this size are written whole.
@@ -109,11 +109,8 @@ impl Writer<'_> {
         last: &mut LastWrite<'a>,
         heads: &Heads,
     ) {
-        let Environment { local_store, format_level, limits, .. } = self.environment;
-        let patches = if entry.is_page { Feature::CheapPages } else { Feature::JoinedCalls };
-        let may_patch = patches.is_allowed_at(format_level);
-        let range_bytes_max =
-            if may_patch { limits.page_bytes / RANGE_DIVISOR } else { usize::MAX };
+        let Environment { local_store, limits, .. } = self.environment;
+        let range_bytes_max = limits.page_bytes / RANGE_DIVISOR;
         let is_only = last.is_none() && state.stamp.unit == entry.stamp.unit;
         let is_unread = last.is_none() && matches!(entry.base, Base::Unread);
         let mut old = last.map_or(entry.base.row(), |(state, _)| state.row.as_ref());
@@ -140,7 +137,7 @@ impl Writer<'_> {
             Some(new) if state.stamp.keeps_value && is_only => {
                 push(edit(Edit::SetDeadline { ttl: new.ttl, rules: Vec::new() }))
             }
-            Some(new) if state.stamp.keeps_value && may_patch => {
+            Some(new) if state.stamp.keeps_value => {
                 let patch = Patch::keeping(&new.value);
                 push(edit(Edit::Patch { tag: new.tag, patch, lifetime: new.lifetime() }))
             }

@@ -11,7 +11,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 const FORMAT: u8 = 1;
-/// Begins a call with the fields of format level 3. These follow, and then a call of [`FORMAT`].
+/// Begins a call with a space for its reply, or with absent watched keys. Both follow, and then a
+/// call of [`FORMAT`].
 const FORMAT_WITH_SPACE: u8 = 2;
 /// Begins a call with units. These follow, and then one of the other formats.
 const FORMAT_WITH_UNITS: u8 = 8;

@@ -26,15 +26,14 @@ pub struct CallRequest {
     pub commands: Vec<Invocation>,
     /// For each command, the number of its *unit*: a command or a `MULTI` that a pipeline has
     /// joined with others. Watches get the changes of each unit, and all replies survive a
-    /// failover. If it is empty, the call is one unit. Needs `Feature::JoinedCalls`.
+    /// failover. If it is empty, the call is one unit.
     pub units: Vec<u32>,
     /// The commands run only if these keys have these versions. `None` stands for an absent key.
     pub watched: Vec<(Key, Option<Version>)>,
     /// These absent watched keys must also not have been written after these versions of their
-    /// shards. Needs `Feature::RecentRemovals`.
+    /// shards.
     pub absent_since: Vec<(Key, Version)>,
-    /// A call with a larger reply must not write, and a read-only one is refused. Needs
-    /// `Feature::Sessions`.
+    /// A call with a larger reply must not write, and a read-only one is refused.
     pub reply_space: Option<u32>,
     /// Texts of scripts, by their SHA-1.
     pub scripts: Vec<([u8; 20], Bytes)>,
@@ -42,15 +41,12 @@ pub struct CallRequest {
     pub waited_ms: Option<u32>,
     /// Whether the error of one command refuses the whole call.
     pub is_all_or_nothing: bool,
-    /// Whether its commit names the connection, for `NOLOOP`. Needs `Feature::CommandEvents`.
+    /// Whether its commit names the connection, for `NOLOOP`.
     pub is_signed: bool,
-    /// Replaces the usual routing key, and need not be one of its keys. Needs
-    /// `Feature::CallRoutes`, and with `waited_ms`, `Feature::RoutedPops`.
+    /// Replaces the usual routing key, and need not be one of its keys.
     pub route: Option<Key>,
-    /// A worker stores a job that it has taken, which counts as a move. Needs
-    /// `Feature::DatabaseSettings`.
+    /// A worker stores a job that it has taken, which counts as a move.
     pub returns_job: bool,
-    /// Needs `Feature::Ages`.
     pub hints: Hints,
     /// Whether an earlier attempt has met a failover or a full executor. It is not encoded.
     pub was_held_up: bool,
@@ -106,7 +102,7 @@ pub enum Note {
     Log { level: u8, text: String },
     /// The user lacked a right for the command with this name.
     Denied(String),
-    /// The keys at these positions of [`CallRequest::keys`] have this home. Needs `Feature::Ages`.
+    /// The keys at these positions of [`CallRequest::keys`] have this home.
     Home { key: Key, until: Timestamp, positions: Vec<u8> },
 }
 

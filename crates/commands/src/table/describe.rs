@@ -8,17 +8,17 @@ use flotilla_api::redis::{Pattern, Value};
 
 commands! {
     "server" {
-        "command", -1, NONE, [CONTAINER, VERBOSE, LISTS_FEATURES], "",
+        "command", -1, NONE, [CONTAINER, VERBOSE], "",
             "Describes all commands", Parse(info);
-        "command|count", 2, NONE, [VERBOSE, LISTS_FEATURES], "",
+        "command|count", 2, NONE, [VERBOSE], "",
             "Counts the commands", Parse(count);
-        "command|info", -2, NONE, [VERBOSE, LISTS_FEATURES], "[name...]",
+        "command|info", -2, NONE, [VERBOSE], "[name...]",
             "Returns arity, flags and keys of commands", Parse(info);
-        "command|docs", -2, NONE, [VERBOSE, LISTS_FEATURES], "[name...]",
+        "command|docs", -2, NONE, [VERBOSE], "[name...]",
             "Returns the help of commands", Parse(docs);
         "command|getkeys", -3, NONE, [VERBOSE], "command [arg...]",
             "Returns the keys of a command", Parse(keys);
-        "command|list", -2, NONE, [VERBOSE, LISTS_FEATURES],
+        "command|list", -2, NONE, [VERBOSE],
             "[FILTERBY PATTERN|ACLCAT|MODULE value]", "Returns the names of commands", Parse(list);
         "command|help", 2, NONE, [HELP, VERBOSE], "",
             "Lists the subcommands", Parse(help);
@@ -98,18 +98,10 @@ impl Command {
 
 /// The commands that the arguments name, or else all.
 fn selected(arguments: &Arguments) -> Vec<Option<&'static Command>> {
-    let is_listed = |command: &&Command| command.is_listed_at(arguments.limits.format_level);
     match arguments.words {
-        [] => listed(arguments).filter(|command| !command.is_subcommand()).map(Some).collect(),
-        names => {
-            let names = names.iter().take(NAMES_MAX);
-            names.map(|name| Command::named(name).filter(is_listed)).collect()
-        }
+        [] => Command::all().filter(|command| !command.is_subcommand()).map(Some).collect(),
+        names => names.iter().take(NAMES_MAX).map(|name| Command::named(name)).collect(),
     }
-}
-
-fn listed(arguments: &Arguments) -> impl Iterator<Item = &'static Command> {
-    Command::all().filter(|command| command.is_listed_at(arguments.limits.format_level))
 }
 
 fn count(arguments: &Arguments) -> ParseResult {
@@ -147,12 +139,12 @@ fn keys(Arguments { words, .. }: &Arguments) -> ParseResult {
 }
 
 fn list(arguments: &Arguments) -> ParseResult {
-    let mut commands: Vec<_> = listed(arguments).collect();
+    let mut commands: Vec<_> = Command::all().collect();
     match arguments.words {
         [] => {}
         [option, ..] if !is(option, "filterby") => return Err(syntax_error()),
         [_, filter, name] if is(filter, "module") => {
-            let module = Module::all_at(u32::MAX).find(|module| is(name, module.name));
+            let module = Module::all().find(|module| is(name, module.name));
             commands.retain(|command| module.is_some_and(|module| module.group == command.group));
         }
         [_, filter, category] if is(filter, "aclcat") => {

@@ -66,8 +66,6 @@ bitflags::bitflags! {
         const SCRIPTING = 1 << 29;
         /// It runs or manages functions.
         const FUNCTIONS = 1 << 33;
-        /// If it needs an executor, it compares a value, which release 0.3 cannot do.
-        const COMPARES = 1 << 34;
         /// It runs the script or function in its first argument.
         const RUNS_SCRIPT = 1 << 30;
         /// It names its script by the SHA-1 instead of bringing the text.
@@ -78,14 +76,8 @@ bitflags::bitflags! {
         const READS_PART = 1 << 35;
         /// It deletes its keys, and writes nothing else.
         const DELETES = 1 << 36;
-        /// It needs `Feature::FieldDeadlines`, because earlier executors lack it.
-        const FIELD_DEADLINES = 1 << 40;
-        /// It needs `Feature::Documents`.
-        const DOCUMENTS = 1 << 37;
-        /// Its reply lists commands or modules, which depend on the format level.
-        const LISTS_FEATURES = 1 << 38;
-        /// It needs `Feature::Redis8Commands`.
-        const REDIS_8 = 1 << 41;
+        /// It reads, sets or enforces the deadlines of the fields of a hash.
+        const FIELD_DEADLINES = 1 << 34;
     }
 }
 

@@ -44,8 +44,6 @@ pub struct Command {
     pub(crate) event: Option<EventRule>,
     /// The position of the first word that may be a password.
     pub(crate) secrets_from: Option<usize>,
-    /// For an older command: whether its arguments need `Feature::Redis8Commands`.
-    pub(crate) has_redis_8_option: Option<fn(&[Bytes]) -> bool>,
 }
 
 /// Each row has its own name.
@@ -112,7 +110,6 @@ impl Command {
         wait: None,
         event: None,
         secrets_from: None,
-        has_redis_8_option: None,
     };
 
     /// Includes subcommands.
@@ -200,11 +197,6 @@ impl Command {
     /// Whether it has at least one of `flags`.
     pub fn has(&self, flags: Flags) -> bool {
         self.flags.intersects(flags)
-    }
-
-    /// Whether it needs `Feature::Redis8Commands` with these arguments, which follow its name.
-    pub fn is_from_redis_8(&self, arguments: &[Bytes]) -> bool {
-        self.has(Flags::REDIS_8) || self.has_redis_8_option.is_some_and(|has| has(arguments))
     }
 
     /// Whether logs must hide the word at this position. The name has position 0.

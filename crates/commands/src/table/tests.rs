@@ -45,7 +45,6 @@ fn flags_match_the_rest_of_the_row() {
         assert_eq!(command.has(Flags::CONTAINER), command.subcommands().count() > 0, "{name}");
         assert_eq!(command.has(Flags::HELP), name.ends_with("|help"), "{name}");
         assert_eq!(command.has(Flags::SCRIPTING), group == "scripting", "{name}");
-        assert_eq!(command.has(Flags::DOCUMENTS), group == "json", "{name}");
         if matches!(group, "server" | "cluster") {
             assert!(command.has(Flags::VERBOSE), "{name}");
         }

@@ -5,7 +5,7 @@ use crate::{
     Attempt, CallLimits, CallRequest, Caller, Environment, Found, NoReplicas, Pass, Scripts, Source,
 };
 use flotilla_api::redis::Protocol;
-use flotilla_types::{Feature, Key, Timestamp};
+use flotilla_types::{Key, Timestamp};
 
 /// Limits of one step. Only a single item may be larger.
 const STEP_ITEMS_MAX: usize = 1_000;
@@ -55,12 +55,11 @@ impl<'a> RowReader<'a> {
             limits.memory_bytes_max = STEP_BYTES_MAX;
         }
         let scripts = &Scripts::new(0);
-        let format_level = Feature::Calls.level();
         let mut pass = Pass::new(Environment {
             local_store: &NoReplicas,
             scripts,
             limits: &limits,
-            format_level,
+            format_level: u32::MAX,
         });
         let space = self.key.space();
         let attempt = Attempt {

@@ -61,7 +61,7 @@ impl Collection {
         ranks: Range<u64>,
     ) -> Result<bool, Stop> {
         let count = ranks.end - ranks.start;
-        if !self.can_defer(cx, count) {
+        if !self.can_defer(count) {
             return Ok(false);
         }
         if let Some(pages_max) = freeable_items(cx).checked_sub(count) {

@@ -7,13 +7,14 @@ use super::read::{Source, within};
 use super::{Collection, Item, Tree, gather};
 use crate::{Context, Stop};
 use flotilla_types::page::entries;
-use flotilla_types::{Feature, ValueType};
 use std::ops::Range;
 
 /// The usual size of an item in a page, besides its key and value.
 const ITEM_OVERHEAD: usize = 4;
 /// The memory of an item while it is copied, besides its key and value.
 const COPIED_ITEM_BYTES: u64 = 192;
+/// A sorted set has each member in two trees.
+const COPIES: usize = 2;
 /// An estimate of sizes does not look into a subtree of up to this many pages.
 const ESTIMATED_PAGES_MAX: u64 = 64;
 const NO_ITEMS: [(&[u8], &[u8]); 0] = [];
@@ -56,14 +57,11 @@ impl Collection {
         kept: Range<u64>,
     ) -> Result<(), Stop> {
         let kept = self.clamp(tree, kept);
-        if !cx.allows(Feature::DeferredRemovals) && self.try_trim_by_copy(cx, tree, &kept)? {
-            return Ok(());
-        }
         gather([kept.end..u64::MAX, 0..kept.start], |ranks| self.cut_out(cx, tree, ranks)).map(drop)
     }
 
-    /// Reads the ranges that remain after a removal, if they are a small part of `total` items,
-    /// and their copy fits into the call.
+    /// Reads the ranges of a sorted set that remain after a removal, if they are a small part of
+    /// `total` items, and their copy fits into the call.
     pub(crate) fn rest_to_copy(
         &self,
         cx: &mut Context,
@@ -76,28 +74,24 @@ impl Collection {
         if !is_cheaper {
             return Ok(None);
         }
-        let copies = if self.value_type == ValueType::SortedSet { 2 } else { 1 };
-        if cx.allows(Feature::DeferredRemovals) {
-            // The copy is optional now, so it leaves most of the limits to the rest of the call.
-            let limits = cx.limits();
-            if count > limits.memory_bytes_max as u64 / 4 / COPIED_ITEM_BYTES {
-                return Ok(None);
-            }
-            let sizes = gather(rest.clone(), |(tree, ranks)| self.bytes_in(cx, tree, ranks))?;
-            let copied =
-                sizes.into_iter().fold(cx.removal_work().copied_bytes, u64::saturating_add);
-            if copied > (limits.new_bytes_max / 4 / copies) as u64 {
-                return Ok(None);
-            }
-            cx.removal_work().copied_bytes = copied;
+        // The copy is optional, so it leaves most of the limits to the rest of the call.
+        let limits = cx.limits();
+        if count > limits.memory_bytes_max as u64 / 4 / COPIED_ITEM_BYTES {
+            return Ok(None);
         }
+        let sizes = gather(rest.clone(), |(tree, ranks)| self.bytes_in(cx, tree, ranks))?;
+        let copied = sizes.into_iter().fold(cx.removal_work().copied_bytes, u64::saturating_add);
+        if copied > (limits.new_bytes_max / 4 / COPIES) as u64 {
+            return Ok(None);
+        }
+        cx.removal_work().copied_bytes = copied;
         let rest = cx.step(|cx| gather(rest, |(tree, ranks)| self.items(cx, tree, ranks)));
         let rest = match rest {
             Err(Stop::Limit(_)) => return Ok(None),
             rest => rest?,
         };
         let size = |item: &Item| ITEM_OVERHEAD + item.key.len() + item.value.len();
-        let bytes = copies * rest.iter().flatten().map(size).sum::<usize>();
+        let bytes = COPIES * rest.iter().flatten().map(size).sum::<usize>();
         // The margin is for parents, and for the keys of pages.
         Ok((bytes + bytes / 4 <= cx.limits().new_bytes_max).then_some(rest))
     }
@@ -115,8 +109,8 @@ impl Collection {
     }
 
     /// Whether freeing this many items may be left for later.
-    pub(super) fn can_defer(&self, cx: &Context, count: u64) -> bool {
-        count > 1 && self.has_pages() && cx.allows(Feature::DeferredRemovals)
+    pub(super) fn can_defer(&self, count: u64) -> bool {
+        count > 1 && self.has_pages()
     }
 
     /// Deletes the pages at once, so the range must be small.
@@ -132,7 +126,7 @@ impl Collection {
     fn cut_out(&mut self, cx: &mut Context, tree: Tree, ranks: Range<u64>) -> Result<(), Stop> {
         let ranks = self.clamp(tree, ranks);
         let count = ranks.end - ranks.start;
-        if self.can_defer(cx, count) {
+        if self.can_defer(count) {
             if count <= freeable_items(cx) {
                 cx.removal_work().freed_items += count;
             } else {
@@ -142,24 +136,6 @@ impl Collection {
         let result = self.replace(cx, tree, ranks, NO_ITEMS);
         self.changes.disposal = Disposal::Delete;
         result
-    }
-
-    /// Without detached pages, only a new id avoids deleting each page. Returns whether it has
-    /// trimmed the tree.
-    fn try_trim_by_copy(
-        &mut self,
-        cx: &mut Context,
-        tree: Tree,
-        kept: &Range<u64>,
-    ) -> Result<bool, Stop> {
-        let rest_of = |own| (own, if own == tree { kept.clone() } else { 0..self.len(own) });
-        let rest = (0..self.head.roots.len()).map(Tree).map(rest_of);
-        let Some(trees) = self.rest_to_copy(cx, self.head.count(), rest)? else { return Ok(false) };
-        self.restart_with_pages(cx);
-        for (index, items) in trees.iter().enumerate() {
-            self.replace(cx, Tree(index), 0..0, items.iter().map(|item| (&item.key, &item.value)))?;
-        }
-        Ok(true)
     }
 }
 

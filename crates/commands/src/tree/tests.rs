@@ -174,7 +174,6 @@ fn scattered_removals_merge_pages() {
 #[test]
 fn trim_to_few_items_takes_few_rows_and_keeps_the_rest_of_the_head() {
     let mut store = tiny_store();
-    store.format_level = 2;
     change(&mut store, |cx, collection| {
         collection.set_metadata("metadata".into());
         collection.push(cx, Tree(2), b"other", b"tree")?;

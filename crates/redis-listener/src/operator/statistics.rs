@@ -77,7 +77,7 @@ pub(crate) fn info(
         ),
         ("Replication", &|| replication(role, server), absent_features::REPLICATION),
         ("CPU", &cpu, absent_features::CPU),
-        ("Modules", &|| modules(server), ""),
+        ("Modules", &modules, ""),
         ("Commandstats", &|| commands(&metrics, &baseline.metrics), ""),
         ("Errorstats", &|| error_codes(&errors), ""),
         ("Cluster", &|| "cluster_enabled:0".to_owned(), ""),
@@ -112,9 +112,9 @@ fn identity(server: &RedisServer) -> String {
     )
 }
 
-fn modules(server: &RedisServer) -> String {
+fn modules() -> String {
     let line = |Module { name, version, .. }: &Module| format!("module:name={name},ver={version} ");
-    Module::all_at(server.node.format_level()).map(line).collect()
+    Module::all().map(line).collect()
 }
 
 fn clients(metrics: &RedisMetrics, server: &RedisServer) -> String {

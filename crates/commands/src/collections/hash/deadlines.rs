@@ -156,7 +156,7 @@ impl Hash {
     ) -> Result<Batch<Field>, Stop> {
         let mut entries = hash_order::scan(cx, &self.0, BY_FIELD, cursor, count)?;
         let cursor = [entries.cursor, end].into_iter().filter(|next| *next != 0).min().unwrap_or(0);
-        entries.items.retain(|entry| hash_order::is_before(cx, &self.0, &entry.key, cursor));
+        entries.items.retain(|entry| hash_order::is_before(&self.0, &entry.key, cursor));
         let fields = gather(entries.items, |Item { key: name, value }| {
             let deadline = self.decode(&value)?;
             let value = self.0.get(cx, BY_DEADLINE, &key(deadline, &name))?;

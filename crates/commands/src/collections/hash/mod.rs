@@ -122,8 +122,7 @@ impl Hash {
         let lasting = self.scan_lasting(cx, cursor, count)?;
         let Batch { mut items, cursor } = self.scan_expiring(cx, cursor, count, lasting.cursor)?;
         let is_whole = cursor == lasting.cursor;
-        let is_passed =
-            |item: &Item| is_whole || hash_order::is_before(cx, &self.0, &item.key, cursor);
+        let is_passed = |item: &Item| is_whole || hash_order::is_before(&self.0, &item.key, cursor);
         items.extend(lasting.items.into_iter().take_while(is_passed).map(Field::lasting));
         Ok(Batch { items, cursor })
     }

@@ -185,7 +185,7 @@ fn in_own_pass<T>(
         is_repeated: false,
         locks_premises: false,
     };
-    run(Pass::new(Environment { local_store, scripts, limits, format_level: 3 }), attempt)
+    run(Pass::new(Environment { local_store, scripts, limits, format_level: u32::MAX }), attempt)
 }
 
 #[test]
@@ -249,18 +249,6 @@ fn deadline_is_in_the_time_of_its_own_shard() {
         assert_eq!(deadline("other", ttl, now), Ok(Timestamp(now.0 + 5)));
     }
     assert_matches!(deadline("other", relative, Timestamp(0)), Err(Stop::Limit(_)));
-}
-
-#[test]
-fn level_2_stores_no_deadline() {
-    let mut store = MemoryStore::default();
-    store.format_level = 2;
-    assert_eq!(store.run("HSETEX k FIELDS 1 a 1"), Value::Integer(1));
-    for line in ["HEXPIRE k 9 FIELDS 1 a", "HGETEX k EX 9 FIELDS 1 a", "HSETEX k EX 9 FIELDS 1 a 1"]
-    {
-        assert!(show(&store.run(line)).contains("needs format level 3"), "{line}");
-    }
-    assert_eq!(row(&store, "k").value[0], 1);
 }
 
 /// Each line of the fixture has the key and the value of a row. Never regenerate it.

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use flotilla_json::{
     Error, Layout, Location, Path, STEPS_MAX, Value as Json, Work, memory_bytes_to_parse,
 };
-use flotilla_types::{Feature, Key, Lifetime, Tag, ValueType};
+use flotilla_types::{Key, Lifetime, Tag, ValueType};
 
 /// A unit of work parses or prints this many bytes.
 const BYTES_PER_UNIT: usize = 4;
@@ -110,11 +110,7 @@ pub(super) fn outermost(mut locations: Vec<Location>) -> Vec<Location> {
     locations
 }
 
-/// Every write begins with this, so a script cannot create a document at an earlier level.
 pub(super) fn stored_text(cx: &mut Context, key: &Key) -> Result<Option<Bytes>, Stop> {
-    if !cx.allows(Feature::Documents) {
-        return Err(Stop::error(Feature::Documents.refusal("this command")));
-    }
     Ok(cx.get_typed(key, ValueType::Json)?.map(|row| row.value))
 }
 

@@ -23,61 +23,61 @@ use scalar::Arithmetic;
 
 commands! {
     "json" {
-        "json.set", -4, ONE, [WRITE, DENY_OOM, DOCUMENTS], "key path json [NX|XX]",
+        "json.set", -4, ONE, [WRITE, DENY_OOM], "key path json [NX|XX]",
             "Sets a document, or values in it", Run(set::set);
-        "json.mset", -4, Keys::range(1, -1, 3), [WRITE, DENY_OOM, DOCUMENTS], "key path json...",
+        "json.mset", -4, Keys::range(1, -1, 3), [WRITE, DENY_OOM], "key path json...",
             "Sets values in several documents atomically", Run(set::set_many);
-        "json.merge", 4, ONE, [WRITE, DENY_OOM, DOCUMENTS], "key path json",
+        "json.merge", 4, ONE, [WRITE, DENY_OOM], "key path json",
             "Applies a merge patch (RFC 7396)", Run(set::merge);
-        "json.get", -2, ONE, [READ_ONLY, DOCUMENTS],
+        "json.get", -2, ONE, [READ_ONLY],
             "key [INDENT text] [NEWLINE text] [SPACE text] [path...]",
             "Returns a document, or values in it, as JSON", Run(read::get);
-        "json.mget", -3, Keys::range(1, -2, 1), [READ_ONLY, DOCUMENTS], "key... path",
+        "json.mget", -3, Keys::range(1, -2, 1), [READ_ONLY], "key... path",
             "Returns the values at one path in several documents", Run(read::get_many);
-        "json.del", -2, ONE, [WRITE, REMOVE, DOCUMENTS], "key [path]",
+        "json.del", -2, ONE, [WRITE, REMOVE], "key [path]",
             "Deletes values, and the key if nothing remains", Run(remove::delete);
-        "json.forget", -2, ONE, [WRITE, REMOVE, DOCUMENTS], "key [path]",
+        "json.forget", -2, ONE, [WRITE, REMOVE], "key [path]",
             "The same as JSON.DEL", Run(remove::delete),
             event: EventRule::Edits("json.del");
-        "json.clear", -2, ONE, [WRITE, REMOVE, DOCUMENTS], "key [path]",
+        "json.clear", -2, ONE, [WRITE, REMOVE], "key [path]",
             "Empties arrays and objects, and sets numbers to 0", Run(remove::clear);
-        "json.type", -2, ONE, [READ_ONLY, DOCUMENTS], "key [path]",
+        "json.type", -2, ONE, [READ_ONLY], "key [path]",
             "Returns the types of values", Run(read::type_name);
-        "json.numincrby", 4, ONE, [WRITE, DOCUMENTS], "key path number",
+        "json.numincrby", 4, ONE, [WRITE], "key path number",
             "Adds to numbers", Run(|cx, a| scalar::calculate(cx, a, Arithmetic::Add));
-        "json.nummultby", 4, ONE, [WRITE, DOCUMENTS], "key path number",
+        "json.nummultby", 4, ONE, [WRITE], "key path number",
             "Multiplies numbers", Run(|cx, a| scalar::calculate(cx, a, Arithmetic::Multiply));
-        "json.numpowby", 4, ONE, [WRITE, DOCUMENTS], "key path number",
+        "json.numpowby", 4, ONE, [WRITE], "key path number",
             "Raises numbers to a power", Run(|cx, a| scalar::calculate(cx, a, Arithmetic::Raise));
-        "json.toggle", 3, ONE, [WRITE, DOCUMENTS], "key path",
+        "json.toggle", 3, ONE, [WRITE], "key path",
             "Negates booleans", Run(scalar::toggle);
-        "json.strappend", -3, ONE, [WRITE, DENY_OOM, DOCUMENTS], "key [path] json",
+        "json.strappend", -3, ONE, [WRITE, DENY_OOM], "key [path] json",
             "Appends to strings", Run(scalar::append);
-        "json.strlen", -2, ONE, [READ_ONLY, DOCUMENTS], "key [path]",
+        "json.strlen", -2, ONE, [READ_ONLY], "key [path]",
             "Returns the lengths of strings in bytes", Run(read::string_length);
-        "json.arrappend", -4, ONE, [WRITE, DENY_OOM, DOCUMENTS], "key path json...",
+        "json.arrappend", -4, ONE, [WRITE, DENY_OOM], "key path json...",
             "Appends to arrays", Run(array::append);
-        "json.arrinsert", -5, ONE, [WRITE, DENY_OOM, DOCUMENTS], "key path index json...",
+        "json.arrinsert", -5, ONE, [WRITE, DENY_OOM], "key path index json...",
             "Inserts into arrays, before the index", Run(array::insert);
-        "json.arrindex", -4, ONE, [READ_ONLY, DOCUMENTS], "key path json [start [stop]]",
+        "json.arrindex", -4, ONE, [READ_ONLY], "key path json [start [stop]]",
             "Returns the first position of a value in arrays, or -1", Run(array::position);
-        "json.arrlen", -2, ONE, [READ_ONLY, DOCUMENTS], "key [path]",
+        "json.arrlen", -2, ONE, [READ_ONLY], "key [path]",
             "Returns the lengths of arrays", Run(read::array_length);
-        "json.arrpop", -2, ONE, [WRITE, POP, DOCUMENTS], "key [path [index]]",
+        "json.arrpop", -2, ONE, [WRITE, POP], "key [path [index]]",
             "Removes and returns an element of arrays, by default the last", Run(array::pop);
-        "json.arrtrim", 5, ONE, [WRITE, REMOVE, DOCUMENTS], "key path start stop",
+        "json.arrtrim", 5, ONE, [WRITE, REMOVE], "key path start stop",
             "Keeps only a range of arrays", Run(array::trim);
-        "json.objkeys", -2, ONE, [READ_ONLY, DOCUMENTS], "key [path]",
+        "json.objkeys", -2, ONE, [READ_ONLY], "key [path]",
             "Returns the names in objects", Run(read::names);
-        "json.objlen", -2, ONE, [READ_ONLY, DOCUMENTS], "key [path]",
+        "json.objlen", -2, ONE, [READ_ONLY], "key [path]",
             "Counts the members of objects", Run(read::object_length);
-        "json.resp", -2, ONE, [READ_ONLY, DOCUMENTS], "key [path]",
+        "json.resp", -2, ONE, [READ_ONLY], "key [path]",
             "Returns values as nested replies", Run(read::as_replies);
-        "json.debug", -2, NONE, [CONTAINER, DOCUMENTS], "",
+        "json.debug", -2, NONE, [CONTAINER], "",
             "Commands that describe a document", Parse(help);
-        "json.debug|memory", -3, Keys::range(2, 2, 1), [READ_ONLY, DOCUMENTS], "key [path]",
+        "json.debug|memory", -3, Keys::range(2, 2, 1), [READ_ONLY], "key [path]",
             "Returns the stored bytes of values, before compression", Run(read::stored_bytes);
-        "json.debug|help", 2, NONE, [HELP, DOCUMENTS], "",
+        "json.debug|help", 2, NONE, [HELP], "",
             "Lists the subcommands", Parse(help);
     }
 }

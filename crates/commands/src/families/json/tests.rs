@@ -1,9 +1,9 @@
-//! The limits of documents, and their format level. `testscripts/json` has the replies.
+//! The limits of documents. `testscripts/json` has the replies.
 
 use crate::{CallLimits, ErrorKind, MemoryStore};
 use flotilla_api::redis::Value;
 use flotilla_json::{DEPTH_MAX, VALUES_MAX};
-use flotilla_types::{Feature, VALUE_BYTES_DEFAULT_MAX};
+use flotilla_types::VALUE_BYTES_DEFAULT_MAX;
 use std::assert_matches;
 
 fn run(store: &mut MemoryStore, line: &str) -> Value {
@@ -69,29 +69,5 @@ fn small_request_cannot_take_much_memory() {
         format!("JSON.GET k $[{}*]", "*,".repeat(100)),
     ] {
         assert_refused(&mut store, &line, "--memory-bytes");
-    }
-}
-
-#[test]
-fn earlier_level_neither_lists_nor_runs_the_commands() {
-    let mut store = MemoryStore::default();
-    let count = |store: &mut MemoryStore, line| match store.run(line) {
-        Value::Array(items) => items.iter().filter(|item| **item != Value::Null).count(),
-        other => panic!("{line}: {other:?}"),
-    };
-    for format_level in [Feature::Documents.level() - 1, Feature::Documents.level()] {
-        store.format_level = format_level;
-        let is_allowed = Feature::Documents.is_allowed_at(format_level);
-        for line in [
-            "MODULE LIST",
-            "COMMAND INFO json.set",
-            "COMMAND LIST FILTERBY ACLCAT json",
-            "COMMAND LIST FILTERBY MODULE rejson",
-        ] {
-            assert_eq!(count(&mut store, line) > 0, is_allowed, "{line}");
-        }
-        let reply = store.run(r#"EVAL "return redis.call('JSON.SET', 'k', '$', '1')" 0"#);
-        assert_eq!(format!("{reply:?}").contains("finish-upgrade"), !is_allowed, "{reply:?}");
-        assert_eq!(store.run("EXISTS k"), Value::Integer(is_allowed.into()));
     }
 }

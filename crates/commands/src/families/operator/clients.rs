@@ -9,7 +9,7 @@ use flotilla_types::parse_integer;
 use std::collections::BTreeSet;
 
 const FORMAT: u8 = 1;
-/// Ends with the age of `MAXAGE`. Needs format level 3.
+/// Ends with the age of `MAXAGE`.
 const FORMAT_WITH_AGE: u8 = 2;
 const IDS_MAX: usize = 10_000;
 

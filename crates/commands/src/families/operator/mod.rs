@@ -76,7 +76,7 @@ commands! {
             "Lists the subcommands", Parse(help);
         "module", -2, NONE, [CONTAINER, VERBOSE], "",
             "Commands for modules", Parse(help);
-        "module|list", 2, NONE, [NO_SCRIPT, VERBOSE, LISTS_FEATURES], "",
+        "module|list", 2, NONE, [NO_SCRIPT, VERBOSE], "",
             "Names the modules of Redis whose commands are built in", Parse(modules::list);
         "module|help", 2, NONE, [HELP, VERBOSE], "",
             "Lists the subcommands", Parse(help);

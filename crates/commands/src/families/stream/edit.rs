@@ -169,12 +169,6 @@ fn whole_steps(cx: &mut Context, stream: &Stream, count: u64) -> Result<u64, Sto
     Ok(count - count % step.min(step_max))
 }
 
-/// Whether the arguments of `XADD` or `XTRIM` name a [`Policy`].
-pub(super) fn has_policy(arguments: &[Bytes]) -> bool {
-    let mut trim = Trim::default();
-    trim.parse_for_add(&arguments[1..]).is_ok() && trim.policy.is_some()
-}
-
 pub(super) fn xadd(cx: &mut Context, arguments: &Arguments) -> Result<Value, Stop> {
     let mut trim = Trim::default();
     let (words, may_create) = trim.parse_for_add(&arguments.words[1..])?;

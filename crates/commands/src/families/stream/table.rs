@@ -15,15 +15,13 @@ commands! {
         "xadd", -5, ONE, [WRITE, DENY_OOM, FAST],
             "key [NOMKSTREAM] [KEEPREF|DELREF|ACKED] [MAXLEN|MINID [=|~] threshold [LIMIT count]] \
              *|id field value...",
-            "Appends an entry", Run(edit::xadd),
-            has_redis_8_option: edit::has_policy;
+            "Appends an entry", Run(edit::xadd);
         "xtrim", -4, ONE, [WRITE, REMOVE],
             "key MAXLEN|MINID [=|~] threshold [LIMIT count] [KEEPREF|DELREF|ACKED]",
-            "Removes the oldest entries", Run(edit::xtrim),
-            has_redis_8_option: edit::has_policy;
+            "Removes the oldest entries", Run(edit::xtrim);
         "xdel", -3, ONE, [WRITE, FAST, REMOVE], "key id...",
             "Removes entries", Run(delete::xdel);
-        "xdelex", -5, ONE, [WRITE, FAST, REMOVE, REDIS_8],
+        "xdelex", -5, ONE, [WRITE, FAST, REMOVE],
             "key [KEEPREF|DELREF|ACKED] IDS count id...",
             "Removes entries with regard to the groups", Run(delete::xdelex),
             event: EventRule::Silent;
@@ -49,7 +47,7 @@ commands! {
         "xack", -4, ONE, [WRITE, FAST, REMOVE], "key group id...",
             "Acknowledges pending entries", Run(pending::xack),
             event: EventRule::Silent;
-        "xackdel", -6, ONE, [WRITE, FAST, REMOVE, REDIS_8],
+        "xackdel", -6, ONE, [WRITE, FAST, REMOVE],
             "key group [KEEPREF|DELREF|ACKED] IDS count id...",
             "Acknowledges pending entries, and removes them", Run(delete::xackdel),
             event: EventRule::Silent;

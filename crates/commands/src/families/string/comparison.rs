@@ -3,7 +3,6 @@
 use crate::arguments::{Arguments, is, wrong_arity};
 use crate::{Context, Stop};
 use flotilla_api::redis::Value;
-use flotilla_types::Feature;
 use xxhash_rust::xxh3::xxh3_64;
 
 const DIGEST_DIGITS: usize = 16;
@@ -34,11 +33,6 @@ impl Comparison {
         value: Option<&[u8]>,
         operand: &[u8],
     ) -> Result<bool, Stop> {
-        // A script must not work or fail by the release of its key's leader. Outside of scripts,
-        // the client's node has checked that.
-        if cx.is_nested() && !cx.allows(Feature::Functions) {
-            return Err(Stop::error(Feature::Functions.refusal("this command")));
-        }
         let is_equal = match (self, value) {
             (_, None) => false,
             (Comparison::Equal | Comparison::Different, Some(value)) => value == operand,

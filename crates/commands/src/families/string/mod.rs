@@ -22,11 +22,10 @@ commands! {
     "string" {
         "get", 2, ONE, [READ_ONLY, FAST], "key",
             "Returns the value", Parse(|a| a.each(Get, Shape::Value));
-        "set", -3, ONE, [WRITE, DENY_OOM, COMPARES],
+        "set", -3, ONE, [WRITE, DENY_OOM],
             "key value [NX|XX|IFEQ old|IFNE old|IFDEQ digest|IFDNE digest] [GET] \
              [EX|PX|EXAT|PXAT time|KEEPTTL]",
-            "Sets the value", Both(set, set_in_call),
-            has_redis_8_option: has_newer_comparison;
+            "Sets the value", Both(set, set_in_call);
         "setnx", 3, ONE, [WRITE, DENY_OOM, FAST], "key value",
             "Sets the value if the key is absent", Parse(setnx);
         "setex", 4, ONE, [WRITE, DENY_OOM], "key seconds value",
@@ -38,14 +37,14 @@ commands! {
         "getdel", 2, ONE, [WRITE, FAST, DELETES], "key",
             "Deletes the key and returns its value",
             Parse(|a| get_then(delete(a.key()?)));
-        "delifeq", 3, ONE, [WRITE, FAST, COMPARES, DELETES], "key value",
+        "delifeq", 3, ONE, [WRITE, FAST, DELETES], "key value",
             "Deletes the key if it has this value", Run(comparison::delifeq),
             event: EventRule::Generic("del");
-        "delex", -2, ONE, [WRITE, FAST, DELETES, REDIS_8],
+        "delex", -2, ONE, [WRITE, FAST, DELETES],
             "key [IFEQ value|IFNE value|IFDEQ digest|IFDNE digest]",
             "Deletes the key if its value meets the condition", Run(comparison::delex),
             event: EventRule::Generic("del");
-        "digest", 2, ONE, [READ_ONLY, FAST, READS_PART, REDIS_8], "key",
+        "digest", 2, ONE, [READ_ONLY, FAST, READS_PART], "key",
             "Returns the XXH3 hash of the value", Run(comparison::digest);
         "getex", -2, ONE, [WRITE, FAST], "key [EX|PX|EXAT|PXAT time|PERSIST]",
             "Returns the value and changes the time to live", Parse(getex);
@@ -55,7 +54,7 @@ commands! {
             "Sets several values atomically", Parse(|a| plan(puts(a)?, Shape::Stored));
         "msetnx", -3, PAIRS, [WRITE, DENY_OOM], "key value...",
             "Sets several values if all keys are absent", Parse(|a| puts(a).map(SetIfAbsent));
-        "msetex", -4, NONE.and_found(msetex::keys), [WRITE, DENY_OOM, REDIS_8],
+        "msetex", -4, NONE.and_found(msetex::keys), [WRITE, DENY_OOM],
             "numkeys key value... [NX|XX] [EX|PX|EXAT|PXAT time|KEEPTTL]",
             "Sets several values and their time to live atomically",
             Both(msetex::parse, msetex::run);
@@ -79,7 +78,7 @@ commands! {
             "Subtracts an integer", Parse(|a| increment(a, -1));
         "incrbyfloat", 3, ONE, [WRITE, DENY_OOM, FAST], "key number",
             "Adds a floating-point number", Parse(add_float);
-        "increx", -2, ONE, [WRITE, DENY_OOM, FAST, REDIS_8],
+        "increx", -2, ONE, [WRITE, DENY_OOM, FAST],
             "key [BYINT amount|BYFLOAT number] [LBOUND lowest] [UBOUND highest] [SATURATE] \
              [EX|PX|EXAT|PXAT time|PERSIST] [ENX]",
             "Adds a number within bounds, and changes the time to live", Run(increx::increx);
@@ -92,7 +91,6 @@ struct Options<'a> {
     condition: Condition,
     /// With the value or digest after its option.
     comparison: Option<(Comparison, &'a Bytes)>,
-    repeats_comparison: bool,
     returns_old: bool,
     /// `KEEPTTL` or `PERSIST`.
     has_ttl_flag: bool,
@@ -122,7 +120,6 @@ impl<'a> Options<'a> {
                 _ if let Some(comparison) = Comparison::of_option(word)
                     && options.comparison.is_none_or(|(earlier, _)| earlier == comparison) =>
                 {
-                    options.repeats_comparison = options.comparison.is_some();
                     options.comparison = Some((comparison, words.next().ok_or_else(syntax_error)?));
                 }
                 _ => return Err(syntax_error()),
@@ -187,12 +184,6 @@ fn set_in_call(cx: &mut Context, arguments: &Arguments) -> Result<Value, Stop> {
         }
     }
     cx.run_plan(plan)
-}
-
-fn has_newer_comparison(arguments: &[Bytes]) -> bool {
-    let options = Options::parse(&arguments[2..], "keepttl").unwrap_or_default();
-    options.repeats_comparison
-        || options.comparison.is_some_and(|(comparison, _)| comparison != Comparison::Equal)
 }
 
 fn setnx(arguments: &Arguments) -> ParseResult {
