@@ -8,8 +8,8 @@ use crate::{Gateway, Pending, PendingReply, RequestPermit, on_behalf_of, request
 use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
 use flotilla_protocol::terms::{PackedTerms, Relief};
 use flotilla_types::{
-    Change, Check, Edit, Expected, Feature, Head, Instant, Key, Mutation, Operation,
-    OperationResult, Outcome, Pages, Space,
+    Change, Check, Edit, Expected, Head, Instant, Key, Mutation, Operation, OperationResult,
+    Outcome, Pages, Space,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -29,7 +29,6 @@ struct Stored {
 #[inline]
 pub(crate) fn may_refuse(node: &dyn Gateway, request: &Request) -> bool {
     request.has_mutation(|write| has_quota(node, write.key.space()))
-        && node.allows(Feature::BeyondQuotas)
 }
 
 fn has_quota(node: &dyn Gateway, space: Space) -> bool {

@@ -119,7 +119,7 @@ pub async fn count(node: &dyn Gateway, timeout: Duration) -> Result<Vec<ShardCou
     follow_slots(node, timeout, async |time_left| {
         let shards: Vec<_> = node.slots().iter().collect();
         let ask = |&(shard, slots): &(ShardId, Slots)| {
-            (slots, requests::count(shard, slots, node.format_level()).send(node, time_left))
+            (slots, requests::count(shard, slots).send(node, time_left))
         };
         let mut counts = Vec::new();
         for shards in shards.chunks(COUNTS_MAX) {

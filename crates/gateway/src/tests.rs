@@ -1,5 +1,6 @@
 use crate::ranges::{self, PartialDelete, TimeLimit};
 use crate::{Admission, AdmissionLimits, Gateway, Pending, requests};
+use flotilla_protocol::counts::DatabaseCounts;
 use flotilla_protocol::keyspace::SlotMap;
 use flotilla_protocol::request::{Cause, Failure, FailureReason, Reply, Request};
 use flotilla_protocol::scan::{PageFill, ScanItem, ScanPage};
@@ -109,9 +110,14 @@ fn wrong_reply_leaves_only_a_write_in_doubt() {
     assert_eq!((put.cause(), put.outcome), (Some(Cause::WrongReply), Outcome::Unknown));
 }
 
+fn count(keys: u64) -> Reply {
+    let mut counts = DatabaseCounts::default();
+    counts[0] = keys;
+    Reply::Shard(ShardReply::Counts(Box::new(counts)))
+}
+
 #[test]
 fn count_starts_again_after_a_split_and_lists_an_uncounted_shard() {
-    let count = |keys| Reply::Shard(ShardReply::Count(keys));
     let before = [count(9), Reply::Failed(Failure::moved(1)), count(9)];
     let after = [count(5), count(6), count(7), Reply::Shard(ShardReply::Uncounted), page()];
     let node = node(before.into_iter().chain(after));
@@ -170,6 +176,6 @@ fn range_delete_obeys_its_deadline_and_the_limit_of_requests() {
 
 #[test]
 fn count_covers_more_shards_than_it_asks_at_once() {
-    let node = ScriptedNode { shards: 600, ..node(vec![Reply::Shard(ShardReply::Count(1)); 600]) };
+    let node = ScriptedNode { shards: 600, ..node(vec![count(1); 600]) };
     assert_eq!(finish(ranges::count(&node, SECOND)).unwrap().len(), 600);
 }

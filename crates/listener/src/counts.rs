@@ -5,8 +5,8 @@ use flotilla_gateway::ranges::{self, TimeLimit};
 use flotilla_gateway::{Gateway, requests};
 use flotilla_protocol::call::{Question, Topic};
 use flotilla_protocol::counts::DatabaseCounts;
+use flotilla_types::Space;
 use flotilla_types::wire::{decode_with_format, encode_with_format};
-use flotilla_types::{Feature, Space};
 use std::time::Duration;
 
 const FORMAT: u8 = 1;
@@ -30,11 +30,8 @@ impl ClientCounts {
     }
 }
 
-/// Of the nodes that answer in time. `None` until the upgrade is finished.
+/// Of the nodes that answer in time.
 pub async fn count_clients(node: &dyn Gateway, time_max: Duration) -> Option<ClientCounts> {
-    if !node.allows(Feature::Sentinels) {
-        return None;
-    }
     let question = Question { topic: Topic::ClientCounts, body: Bytes::new() };
     let answers = requests::ask_all_nodes(question).send(node, time_max).await.ok()?;
     let mut total = ClientCounts::default();
@@ -47,12 +44,11 @@ pub async fn count_clients(node: &dyn Gateway, time_max: Duration) -> Option<Cli
 
 /// `None` unless all shards answer in time.
 pub async fn count_keys(node: &dyn Gateway, time_max: Duration) -> Option<DatabaseCounts> {
-    let exists = |space: &Space| space.is_default() || node.allows(Feature::Spaces);
     let limit = TimeLimit::PerRequest(time_max);
     let count = async {
         let mut totals = DatabaseCounts::default();
         for shard in ranges::count(node, time_max).await.ok()? {
-            for (total, database) in totals.iter_mut().zip(Space::databases().filter(exists)) {
+            for (total, database) in totals.iter_mut().zip(Space::databases()) {
                 *total += shard.keys_in(database, node, limit).await.ok()?;
             }
         }

@@ -14,7 +14,7 @@ use flotilla_protocol::search::{SearchRead, SearchReply};
 use flotilla_protocol::terms::ReservationId;
 use flotilla_protocol::transaction::{Part, Reserve, ShardRead, ShardReply, ShardWrite};
 use flotilla_protocol::watch::{ListPage, ListRequest, WatchRequest, Watched};
-use flotilla_types::{Feature, Key, Operation, OperationResult, ShardId, Slots, Transaction};
+use flotilla_types::{Key, Operation, OperationResult, ShardId, Slots, Transaction};
 use std::sync::Arc;
 
 /// The result of gets whose values have a limit.
@@ -85,20 +85,9 @@ pub fn release(shard: ShardId, id: ReservationId) -> TypedRequest<()> {
 
 /// The keys in each database, if the shard has exactly these slots. After a recovery, the shard
 /// may not know their number.
-pub fn count(
-    shard: ShardId,
-    slots: Slots,
-    format_level: u32,
-) -> TypedRequest<Option<DatabaseCounts>> {
-    let has_databases = Feature::Spaces.is_allowed_at(format_level);
-    let count = if has_databases { ShardRead::Counts(slots) } else { ShardRead::Count(slots) };
-    TypedRequest::new(read(shard, count), |reply| match reply {
+pub fn count(shard: ShardId, slots: Slots) -> TypedRequest<Option<DatabaseCounts>> {
+    TypedRequest::new(read(shard, ShardRead::Counts(slots)), |reply| match reply {
         Reply::Shard(ShardReply::Counts(counts)) => Some(Some(*counts)),
-        Reply::Shard(ShardReply::Count(count)) => {
-            let mut counts = DatabaseCounts::default();
-            counts[0] = count;
-            Some(Some(counts))
-        }
         Reply::Shard(ShardReply::Uncounted) => Some(None),
         _ => None,
     })
@@ -137,7 +126,6 @@ pub fn changes(shard: ShardId, request: WatchRequest) -> TypedRequest<Vec<Watche
     })
 }
 
-/// Needs `Feature::Search`.
 pub fn search(shard: ShardId, request: SearchRead) -> TypedRequest<SearchReply> {
     TypedRequest::new(read(shard, ShardRead::Search(request)), |reply| match reply {
         Reply::Shard(ShardReply::Search(reply)) => Some(reply),

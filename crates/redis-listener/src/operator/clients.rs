@@ -5,7 +5,7 @@ use crate::RedisServer;
 use crate::role::KnownRole;
 use flotilla_api::redis::{OUTCOME_UNKNOWN, Protocol, Value};
 use flotilla_commands::{ClientAction, ClientFilter, ClientQuery, ClientType, Command};
-use flotilla_gateway::{Gateway, requests};
+use flotilla_gateway::requests;
 use flotilla_listener::clients::Client;
 use flotilla_listener::old_tokens::OldTokenUses;
 use flotilla_protocol::access::TokenHash;
@@ -14,7 +14,7 @@ use flotilla_protocol::request::Failure;
 use flotilla_redis::sentinel::Sentinel;
 use flotilla_redis::{Blocked, DEFAULT_USER, Dismissal, Interruption, Status, UnreadProbe, User};
 use flotilla_runtime::handle::NodeHandle;
-use flotilla_types::{Feature, NodeId, Outcome};
+use flotilla_types::{NodeId, Outcome};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::RawFd;
@@ -91,9 +91,6 @@ pub(super) async fn ask_all_nodes(
     observer: &mut Observer<'_>,
     user: &mut dyn User,
 ) -> Result<Value, Value> {
-    if query.filter.age_seconds_min.is_some() && !observer.server.node.allows(Feature::Functions) {
-        return Err(Value::error(Feature::Functions.refusal("MAXAGE")));
-    }
     query.asker = observer.listed.id();
     if !user.rights().is_some_and(|rights| rights.is_admin) {
         query.owner = Some(user.known_name().unwrap_or_default().to_owned());
@@ -118,7 +115,7 @@ pub(super) async fn ask_all_nodes(
     let missed = missed_nodes(&query.filter, count, &answers, &observer.server.node);
     match query.action {
         ClientAction::List => Ok(Value::Text(lines)),
-        _ if !missed.is_empty() => Err(incomplete(&missed, count, observer.server)),
+        _ if !missed.is_empty() => Err(incomplete(&missed, count)),
         ClientAction::KillOne if count == 0 => Err(Value::error("No such client")),
         ClientAction::KillOne => Ok(Value::OK),
         ClientAction::Kill | ClientAction::Unblock { .. } => Ok(Value::Integer(count)),
@@ -148,16 +145,11 @@ fn missed_nodes(
     answers.silent.iter().copied().filter(may_match).filter_map(name).collect()
 }
 
-fn incomplete(missed: &[String], count: i64, server: &RedisServer) -> Value {
+fn incomplete(missed: &[String], count: i64) -> Value {
     let names = missed.join(", ");
-    let advice = if server.node.allows(Feature::Calls) {
-        "try again later"
-    } else {
-        "run `flotilla cluster finish-upgrade`"
-    };
     Value::Error(format!(
         "{OUTCOME_UNKNOWN} no answer from {names}, which may have matching connections ({count} \
-         affected on the other nodes): send the command there, or {advice}"
+         affected on the other nodes): send the command there, or try again later"
     ))
 }
 

@@ -6,11 +6,10 @@
 use crate::RedisServer;
 use bytes::Bytes;
 use flotilla_api::http::TIMEOUT_DEFAULT;
-use flotilla_gateway::ranges::{KeyPages, PAGE_KEYS_MAX, TimeLimit};
 use flotilla_gateway::{Gateway, Retry, requests};
 use flotilla_protocol::deadlines::{DeadlineCounts, DeadlineRequest};
 use flotilla_protocol::request::{Failure, FailureReason};
-use flotilla_types::{Feature, KeyRange, ShardId, Slot, Slots, Space, Timestamp};
+use flotilla_types::{ShardId, Slot, Slots, Timestamp};
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -123,9 +122,6 @@ async fn count_shard(
     slots: Slots,
     server: &RedisServer,
 ) -> Result<DeadlineCounts, Failure> {
-    if !server.node.allows(Feature::Spaces) {
-        return count_by_scan(slots, server).await;
-    }
     let mut counts = DeadlineCounts::default();
     let mut next = Some(Bytes::new());
     while let Some(from) = next {
@@ -134,21 +130,6 @@ async fn count_shard(
         let page = count.send(&server.node, TIMEOUT_DEFAULT).await?;
         counts.merge(&page.counts);
         next = page.next;
-    }
-    Ok(counts)
-}
-
-/// Nodes of format level 1 cannot count their index.
-async fn count_by_scan(slots: Slots, server: &RedisServer) -> Result<DeadlineCounts, Failure> {
-    let mut counts = DeadlineCounts::default();
-    let limit = TimeLimit::PerRequest(TIMEOUT_DEFAULT);
-    let mut pages =
-        KeyPages::new(&server.node, KeyRange::all(Space::DEFAULT), limit).in_slots(slots);
-    while let Some(items) = pages.next(PAGE_KEYS_MAX).await? {
-        let now = known_time(server)?;
-        for deadline in items.iter().filter_map(|item| item.expires_at) {
-            counts.add_key(Space::DEFAULT, deadline, now);
-        }
     }
     Ok(counts)
 }
