@@ -21,7 +21,7 @@ use flotilla_protocol::terms::PackedTerms;
 use flotilla_protocol::transaction::ShardRead;
 use flotilla_redis::sentinel::SentinelNode;
 use flotilla_types::{
-    ClusterId, Edit, EventClasses, Feature, GroupId, IdSet, Instant, Key, Mutation, NodeId, Pages,
+    ClusterId, Edit, EventClasses, GroupId, IdSet, Instant, Key, Mutation, NodeId, Pages,
     PlantedFault, Purpose, Rng, ShardId, Slots, Stored, Timestamp, Transaction,
 };
 use std::cell::{Cell, RefCell};
@@ -204,7 +204,6 @@ impl Gateway for Port {
             self.calls.sweeps.borrow_mut().push(sweep.clone());
         }
         if let Request::PutBatch(_, batch) = &request {
-            assert!(self.allows(Feature::PutBatches), "earlier releases could not read it");
             self.calls.put_batches.update(|count| count + 1);
             if batch.clients() > 1 {
                 self.calls.note_use(Capability::PutBatch);
@@ -281,9 +280,7 @@ impl Gateway for Port {
     /// Half of the runs have all events from their start.
     fn keyspace_events(&self) -> Option<EventClasses> {
         let has_events = *self.calls.has_events.get_or_init(|| self.below(2) == 0);
-        EventClasses::parse(b"KA")
-            .ok()
-            .filter(|_| has_events && self.allows(Feature::CommandEvents))
+        EventClasses::parse(b"KA").ok().filter(|_| has_events)
     }
 
     fn cluster(&self) -> ClusterId {

@@ -6,7 +6,7 @@ use super::{Client, strings, words};
 use crate::calls::CACHES;
 use flotilla_api::redis::Value;
 use flotilla_gateway::Gateway;
-use flotilla_types::{Feature, parse_integer};
+use flotilla_types::parse_integer;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -64,9 +64,6 @@ pub(super) async fn write(client: &Client) {
 /// The life of one connection.
 pub(super) async fn read(client: &Client) {
     let Client { port, calls, .. } = client;
-    if !port.allows(Feature::CommandEvents) {
-        return;
-    }
     // With `NOLOOP`, a late write of an earlier connection must not count as its own.
     let client = &client.listener.connect();
     let mut connection = client.open();

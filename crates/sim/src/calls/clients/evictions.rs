@@ -5,11 +5,11 @@ use super::{Client, words};
 use crate::calls::{Calls, EVICTIONS};
 use crate::checkers::Violation;
 use crate::feeds::Truth;
-use flotilla_gateway::{Gateway, requests};
+use flotilla_gateway::requests;
 use flotilla_protocol::admin::{AdminAction, AdminRequest};
 use flotilla_protocol::databases::Limit;
 use flotilla_protocol::watch::{ChangeKind, KeyChange, Position};
-use flotilla_types::{Feature, Slots, Space};
+use flotilla_types::{Slots, Space};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -18,9 +18,6 @@ const BYTES_MAX: u64 = 600;
 
 pub(super) async fn step(client: &Client) {
     let port = &client.port;
-    if !port.allows(Feature::DatabaseSettings) {
-        return;
-    }
     if port.below(2) == 0 {
         let limit = (port.below(16) > 0).then_some(Limit { bytes_max: BYTES_MAX, is_cache: true });
         let action = AdminAction::SetLimit {
@@ -36,7 +33,7 @@ pub(super) async fn step(client: &Client) {
     let value = "v".repeat(20 + port.below(100) as usize);
     let mut commands = vec![words(&format!("SELECT {}", CACHE + u8::from(port.below(5) == 0)))];
     // The checker `index rows` then follows the evictions of hashes.
-    if port.allows(Feature::Search) && port.below(4) == 0 {
+    if port.below(4) == 0 {
         commands.push(words("FT.CREATE hashes PREFIX 1 hash/ SCHEMA 0 TAG 1 TAG"));
         commands.push(words("FT.SEARCH hashes @0:{vv*} NOCONTENT TIMEOUT 1000"));
     }

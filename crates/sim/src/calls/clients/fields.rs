@@ -6,7 +6,7 @@ use crate::calls::FIELDS;
 use flotilla_api::redis::Value;
 use flotilla_gateway::Gateway;
 use flotilla_protocol::watch::KeyChange;
-use flotilla_types::{Feature, FieldTimes, Key, Timestamp};
+use flotilla_types::{FieldTimes, Key, Timestamp};
 use futures_util::future::join;
 use std::collections::BTreeMap;
 
@@ -26,9 +26,6 @@ end";
 
 pub(super) async fn step(client: &Client) {
     let port = &client.port;
-    if !port.allows(Feature::FieldDeadlines) {
-        return;
-    }
     if port.below(2) == 0 {
         change_shared_hash(client).await;
     } else {

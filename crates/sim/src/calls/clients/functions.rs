@@ -5,8 +5,7 @@
 use super::{Client, Words, words};
 use crate::calls::SCRIPTS;
 use flotilla_api::redis::Value;
-use flotilla_gateway::Gateway;
-use flotilla_types::{Feature, Outcome};
+use flotilla_types::Outcome;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A run that is repeated or discarded must not leave its count behind.
@@ -30,9 +29,6 @@ pub(in crate::calls) struct Loads {
 }
 
 pub(super) async fn step(client: &Client) {
-    if !client.port.allows(Feature::Functions) {
-        return;
-    }
     let is_loaded = !client.calls.loads.borrow().acknowledged.is_empty();
     if is_loaded && client.port.below(4) > 0 { call(client).await } else { load(client).await }
 }

@@ -6,8 +6,7 @@ use super::{Client, words};
 use crate::calls::SEARCHES;
 use crate::coverage::Capability;
 use flotilla_api::redis::Value;
-use flotilla_gateway::Gateway;
-use flotilla_types::{Feature, Outcome};
+use flotilla_types::Outcome;
 use futures_util::future::join3;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -45,9 +44,6 @@ pub(super) fn is_expected(error: &Value) -> bool {
 }
 
 pub(super) async fn step(client: &Client) {
-    if !client.port.allows(Feature::Search) {
-        return;
-    }
     let name = client.new_name("search") + "/";
     let has_documents = client.port.below(3) == 0;
     let (kind, field) =

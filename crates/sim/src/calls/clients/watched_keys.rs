@@ -5,8 +5,7 @@ use super::{Client, strings, words};
 use crate::calls::WATCHED_KEYS;
 use crate::coverage::Capability;
 use flotilla_api::redis::Value;
-use flotilla_gateway::Gateway;
-use flotilla_types::{Feature, Outcome, parse_integer};
+use flotilla_types::{Outcome, parse_integer};
 
 const COUNTER: &str = "watched/counter";
 
@@ -19,7 +18,7 @@ struct Case {
     rival: &'static [&'static [&'static str]],
 }
 
-/// These hold at each format level.
+/// The key exists at `WATCH` or at `EXEC`, or nothing happens to it.
 const CASES: [Case; 5] = [
     Case { setup: Some("SET % old"), rival: &[] },
     Case { setup: None, rival: &[] },
@@ -46,9 +45,7 @@ pub(super) async fn step(client: &Client) {
     let at = port.below(CASES.len() as u64) as usize;
     let _ = match port.below(4) {
         0 => increment(client).await,
-        1 | 2 if port.allows(Feature::RecentRemovals) => {
-            run(&CASES_WITH_REMOVALS[at], client).await
-        }
+        1 | 2 => run(&CASES_WITH_REMOVALS[at], client).await,
         _ => run(&CASES[at], client).await,
     };
 }
@@ -89,8 +86,7 @@ async fn run(case: &Case, client: &Client) -> Result<(), Outcome> {
 
     let has_committed = exec(&format!("SET {name}/done 1"), &mut connection, client).await?;
     // A shard does not know the removals in the slots that it has just taken over.
-    let may_have_forgotten = port.allows(Feature::RecentRemovals)
-        && case.setup != Some("SET % old")
+    let may_have_forgotten = case.setup != Some("SET % old")
         && client.calls.slot_changes.borrow().len() != changes_before;
     let is_right =
         if case.rival.is_empty() { has_committed || may_have_forgotten } else { !has_committed };
