@@ -40,7 +40,7 @@ impl Stats {
         if Outage::is_reported_by(reply) {
             return;
         }
-        let cause = reply.strip_prefix(EXEC_ABORT).unwrap_or(reply);
+        let cause = reply.trim_prefix(EXEC_ABORT);
         match FAILURE_KINDS.iter().position(|(start, _)| cause.starts_with(start)) {
             Some(kind) => {
                 self.failures.increment();

@@ -149,7 +149,7 @@ impl Column {
 }
 
 fn sort_column(word: &[u8], schema: &Schema, query: &Query) -> Result<Column, Error> {
-    let name = word.strip_prefix(b"@").unwrap_or(word);
+    let name = word.trim_prefix(b"@");
     match Column::named(name, schema, query) {
         Some(Column::Field(field)) if matches!(schema.fields[field].kind, Kind::Vector(_)) => {
             Err(Error::new(format!("cannot sort by the vector `{}`: use KNN", shown(name))))

@@ -97,7 +97,7 @@ fn error_reply(lua: &mut Lua) -> Result<usize> {
     let (1, Item::String(text)) = (lua.argument_count(), lua.argument(1)) else {
         return one(push_wrapped(lua, "err", WRONG_ARGUMENTS));
     };
-    let text = error_text(text.strip_prefix(b"-").unwrap_or(text));
+    let text = error_text(text.trim_prefix(b"-"));
     let (code, message) = text.split_once(' ').unwrap_or(("ERR", &text));
     let message = message.trim_start_matches(['\r', '\n']);
     one(push_wrapped(lua, "err", format!("{code} {message}").as_bytes()))

@@ -334,7 +334,7 @@ impl Entry {
         } else {
             ""
         };
-        let unread = details.messages.as_ref().map(UnreadProbe::measure).unwrap_or_default();
+        let unread = details.messages.as_ref().map_or_default(UnreadProbe::measure);
         let buffers = self.buffers.fields(*multi_bytes, unread);
         format!(
             "id={id} addr={client} laddr={listener} fd={descriptor} name={name} age={age} \

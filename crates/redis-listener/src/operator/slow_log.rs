@@ -84,7 +84,7 @@ impl SlowLog {
         let mut entries = lock(&self.entries);
         let oldest = if entries.list.len() >= entries_max { entries.pop_oldest() } else { None };
         let (spare, mut client_name) =
-            oldest.map(|oldest| (oldest.sample, oldest.client_name)).unwrap_or_default();
+            oldest.map_or_default(|oldest| (oldest.sample, oldest.client_name));
         name.clone_into(&mut client_name);
         let sample = std::mem::replace(sample, spare);
         let entry = Entry { id: entries.next_id, unix_seconds, run, sample, client_name };

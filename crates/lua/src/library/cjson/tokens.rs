@@ -89,7 +89,7 @@ impl<'a> Tokens<'a> {
     }
 
     fn number(&mut self, lua: &mut Lua, text: &[u8]) -> Result<Token> {
-        let unsigned = text.strip_prefix(b"-").unwrap_or(text);
+        let unsigned = text.trim_prefix(b"-");
         let is_extension = text[0] == b'+'
             || matches!(unsigned, [b'0', b'x' | b'X' | b'0'..=b'9', ..])
             || starts_with_word(unsigned, "inf")
