@@ -59,23 +59,16 @@ fn put_batches(world: &World) -> u64 {
 }
 
 #[test]
-fn sets_share_a_batch_from_level_6_and_keep_their_order() {
-    for (level, batches) in [(5, 0), (6, 1)] {
-        let mut scenario = quiet(3, 1);
-        scenario.formats.max = level;
-        let mut world = start_with_executors(1, scenario);
-        let texts = ["SET a 1", "SET b 1 EX 1; SET b 2; SETEX c 1 1", "SET d 1; PSETEX d 900 2"];
-        let answered = send_together(&mut world, 0, &texts, None);
-        assert!(answered.iter().flat_map(|(replies, _)| replies).all(|one| *one == Ok(ok())));
-        assert_eq!(put_batches(&world), batches);
-        let values = |world: &mut World| ["a", "b", "c", "d"].map(|key| get(world, 1, key));
-        assert_eq!(values(&mut world), ["1", "2", "1", "2"].map(Value::bulk));
-        run_for(&mut world, seconds(2));
-        assert_eq!(
-            values(&mut world),
-            [Value::bulk("1"), Value::bulk("2"), Value::Null, Value::Null]
-        );
-    }
+fn sets_share_a_batch_and_keep_their_order() {
+    let mut world = start_with_executors(1, quiet(3, 1));
+    let texts = ["SET a 1", "SET b 1 EX 1; SET b 2; SETEX c 1 1", "SET d 1; PSETEX d 900 2"];
+    let answered = send_together(&mut world, 0, &texts, None);
+    assert!(answered.iter().flat_map(|(replies, _)| replies).all(|one| *one == Ok(ok())));
+    assert_eq!(put_batches(&world), 1);
+    let values = |world: &mut World| ["a", "b", "c", "d"].map(|key| get(world, 1, key));
+    assert_eq!(values(&mut world), ["1", "2", "1", "2"].map(Value::bulk));
+    run_for(&mut world, seconds(2));
+    assert_eq!(values(&mut world), [Value::bulk("1"), Value::bulk("2"), Value::Null, Value::Null]);
 }
 
 #[test]

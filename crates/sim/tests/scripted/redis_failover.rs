@@ -21,7 +21,6 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
-const LEVELS: [u32; 2] = [2, 3];
 const POP: &str = "return redis.call('LPOP', KEYS[1])";
 
 struct Cluster {
@@ -31,14 +30,8 @@ struct Cluster {
 }
 
 impl Cluster {
-    fn start(hosts: usize, level: u32) -> Cluster {
-        Cluster::with_shards(1, hosts, level)
-    }
-
-    fn with_shards(shards: u32, hosts: usize, level: u32) -> Cluster {
-        let mut scenario = Scenario::quiet(hosts, shards);
-        scenario.formats.max = level;
-        Cluster::of(scenario)
+    fn start(hosts: usize) -> Cluster {
+        Cluster::of(Scenario::quiet(hosts, 1))
     }
 
     fn of(scenario: Scenario) -> Cluster {
@@ -155,7 +148,7 @@ async fn count(client: Client, line: String, rounds: Rc<Cell<i64>>) {
 #[test]
 fn failing_leader_causes_no_error_and_no_repeat() {
     for (hosts, is_killed) in [(3, true), (3, false), (5, true), (5, false)] {
-        let mut cluster = Cluster::start(hosts, 3);
+        let mut cluster = Cluster::start(hosts);
         let mut counters = Vec::new();
         for &host in &cluster.others {
             for line in ["INCR %", "HINCRBY % f 1", "EVAL return(redis.call('INCR',ARGV[1])) 0 %"] {
@@ -179,16 +172,14 @@ fn failing_leader_causes_no_error_and_no_repeat() {
 }
 
 #[test]
-fn reads_and_pops_leave_a_frozen_leader_at_each_level() {
-    for level in LEVELS {
-        for line in ["LINDEX q 0", "LPOP q"] {
-            let mut cluster = Cluster::start(3, level);
-            cluster.ask(0, "RPUSH q job").unwrap();
-            cluster.freeze_leader(seconds(15));
-            let began = cluster.world.now;
-            assert_eq!(cluster.ask(0, line), Ok(Value::bulk("job")));
-            assert!(cluster.world.now.since(began) < seconds(2), "{line} at level {level}");
-        }
+fn reads_and_pops_leave_a_frozen_leader() {
+    for line in ["LINDEX q 0", "LPOP q"] {
+        let mut cluster = Cluster::start(3);
+        cluster.ask(0, "RPUSH q job").unwrap();
+        cluster.freeze_leader(seconds(15));
+        let began = cluster.world.now;
+        assert_eq!(cluster.ask(0, line), Ok(Value::bulk("job")));
+        assert!(cluster.world.now.since(began) < seconds(2), "{line}");
     }
 }
 
@@ -196,20 +187,17 @@ fn reads_and_pops_leave_a_frozen_leader_at_each_level() {
 fn pop_of_a_client_that_has_left_takes_nothing() {
     let multi = ["MULTI", "RPOP q", "EXEC"].map(words).to_vec();
     let pops = [vec![words("BRPOP q 1")], vec![words("LPOP q")], multi, vec![eval(POP, "1 q")]];
-    for level in LEVELS {
-        for pop in pops.clone() {
-            let mut cluster = Cluster::start(3, level);
-            let case = format!("{pop:?} at level {level}");
-            cluster.ask(0, "RPUSH q job").unwrap();
-            cluster.leave_during_freeze(0, pop);
-            assert_eq!(cluster.ask(1, "LLEN q"), Ok(Value::Integer(1)), "{case}");
-        }
+    for pop in pops {
+        let mut cluster = Cluster::start(3);
+        cluster.ask(0, "RPUSH q job").unwrap();
+        cluster.leave_during_freeze(0, pop.clone());
+        assert_eq!(cluster.ask(1, "LLEN q"), Ok(Value::Integer(1)), "{pop:?}");
     }
 }
 
 #[test]
 fn client_that_only_closes_its_side_gets_its_pop() {
-    let mut cluster = Cluster::start(3, 3);
+    let mut cluster = Cluster::start(3);
     cluster.ask(0, "RPUSH q job").unwrap();
     let reply = cluster.run(0, async |client| {
         let mut connection = client.open();
@@ -221,41 +209,32 @@ fn client_that_only_closes_its_side_gets_its_pop() {
 
 #[test]
 fn former_leader_does_not_run_an_old_call_when_it_wakes() {
-    for level in LEVELS {
-        let mut cluster = Cluster::start(3, level);
-        cluster.freeze_leader(seconds(13));
-        assert_eq!(cluster.ask(0, "HSET h f old").is_ok(), level == 3);
-        cluster.ask(1, "HSET h f new").unwrap();
-        cluster.run_for(seconds(15));
-        assert_eq!(cluster.ask(1, "HGET h f"), Ok(Value::bulk("new")), "level {level}");
-    }
+    let mut cluster = Cluster::start(3);
+    cluster.freeze_leader(seconds(13));
+    cluster.ask(0, "HSET h f old").unwrap();
+    cluster.ask(1, "HSET h f new").unwrap();
+    cluster.run_for(seconds(15));
+    assert_eq!(cluster.ask(1, "HGET h f"), Ok(Value::bulk("new")));
 }
 
 /// Only the leader of `b` freezes, so the executor of these calls keeps running.
 #[test]
 fn pop_from_another_shard_stops_when_its_client_leaves() {
     let pop = "return redis.call('LPOP', 'b')";
-    let cases = [
-        (2, words("BRPOP a b 1")),
-        (3, words("BRPOP a b 1")),
-        (3, eval(pop, "2 a b")),
-        (2, eval(pop, "0")),
-        (3, eval(pop, "0")),
-    ];
-    for (level, pop) in cases {
+    for pop in [words("BRPOP a b 1"), eval(pop, "2 a b"), eval(pop, "0")] {
         for other in [0, 1] {
-            let mut cluster = Cluster::with_shards(2, 3, level);
+            let mut cluster = Cluster::of(Scenario::quiet(3, 2));
             assert_ne!(leader(&cluster.world, GroupId(2)), Some(cluster.leader));
             cluster.ask(0, "RPUSH b job").unwrap();
             cluster.leave_during_freeze(other, vec![pop.clone()]);
-            assert_eq!(cluster.ask(0, "LLEN b"), Ok(Value::Integer(1)), "{pop:?} at level {level}");
+            assert_eq!(cluster.ask(0, "LLEN b"), Ok(Value::Integer(1)), "{pop:?}");
         }
     }
 }
 
 #[test]
 fn pipeline_of_a_client_that_has_left_in_a_failover_does_not_run() {
-    let mut cluster = Cluster::start(3, 3);
+    let mut cluster = Cluster::start(3);
     let multi = ["MULTI", "RPUSH q job", "EXEC"].map(words);
     let push = [eval("return redis.call('RPUSH', KEYS[1], 'first')", "1 q")];
     let set = ["MULTI", "SET later 1", "EXEC"].map(words);
@@ -273,7 +252,7 @@ fn lost_reply_with_a_replaced_value_is_recovered() {
         ["INCR n", "GET k", "SET k x"].map(words).to_vec(),
         vec![eval(swap, "1 k")],
     ] {
-        let mut cluster = Cluster::start(3, 4);
+        let mut cluster = Cluster::start(3);
         cluster.ask(0, "SETRANGE k 70000 last").unwrap();
         let replies = format!("{:?}", cluster.lose_reply(commands.clone(), Duration::ZERO));
         assert!(replies.contains("last"), "{commands:?}: {replies:.300}");
@@ -281,16 +260,15 @@ fn lost_reply_with_a_replaced_value_is_recovered() {
 }
 
 #[test]
-fn short_replies_of_a_pipeline_do_not_depend_on_their_neighbors() {
+fn long_and_short_replies_of_a_pipeline_survive_together() {
     for last in ["INCR n", "LPUSH n x"] {
-        let mut cluster = Cluster::start(3, 4);
+        let mut cluster = Cluster::start(3);
         let set = format!("SET short {}", "x".repeat(2_000));
         let mut commands =
             vec![words("SETRANGE long 70000 x"), words("GET long"), words(last), words(&set)];
         commands.extend(vec![words("GET short"); 40]);
-        let mut replies = cluster.lose_reply(commands, Duration::ZERO);
-        assert_eq!(replies.remove(1).err(), Some(Outcome::Unknown), "{last}");
-        assert_eq!(replies[1], Ok(Value::Integer(1)));
+        let replies = cluster.lose_reply(commands, Duration::ZERO);
+        assert_eq!(replies[2], Ok(Value::Integer(1)));
         assert!(replies.iter().all(Result::is_ok), "{last}");
     }
 }
@@ -298,7 +276,7 @@ fn short_replies_of_a_pipeline_do_not_depend_on_their_neighbors() {
 /// Alone, each of these replies would survive: reads are repeated, and the others are short.
 #[test]
 fn joining_costs_no_reply() {
-    let mut cluster = Cluster::start(3, 5);
+    let mut cluster = Cluster::start(3);
     cluster.ask(0, "SETRANGE long 70000 x").unwrap();
     cluster.ask(0, "SETRANGE short 30000 x").unwrap();
     let commands = ["MULTI", "LPUSH n x", "GET short", "EXEC", "GET long"].repeat(12);
@@ -311,7 +289,7 @@ fn joining_costs_no_reply() {
 fn frozen_node_asks_for_the_outcome_before_it_gives_up() {
     for line in ["INCR n", "HINCRBY h f 1", "GETSET k x"] {
         for pause in [11, 30] {
-            let replies = Cluster::start(3, 4).lose_reply(vec![words(line)], seconds(pause));
+            let replies = Cluster::start(3).lose_reply(vec![words(line)], seconds(pause));
             assert!(replies[0].is_ok(), "{line} after {pause} s: {replies:?}");
         }
     }
@@ -333,7 +311,7 @@ fn write_whose_result_was_dropped_is_unknown() {
 #[test]
 fn dismissed_client_gets_its_pop_in_flight_and_begins_nothing_else() {
     for (pop, is_in_flight) in [("BLPOP q 0", true), ("LPOP q", true), ("BLPOP q 0", false)] {
-        let mut cluster = Cluster::start(3, 5);
+        let mut cluster = Cluster::start(3);
         if is_in_flight {
             cluster.ask(0, "RPUSH q job").expect("it is pushed");
             cluster.freeze_leader(seconds(3));
@@ -361,7 +339,7 @@ fn dismissed_client_gets_its_pop_in_flight_and_begins_nothing_else() {
 /// The first `SET` times out, so the second is dropped. The last command is too long to join them.
 #[test]
 fn dismissed_client_gets_no_reply_after_a_dropped_one() {
-    let mut cluster = Cluster::start(3, 5);
+    let mut cluster = Cluster::start(3);
     cluster.freeze_leader(seconds(12));
     cluster.world.hosts[cluster.others[1]].paused_until = cluster.world.now + seconds(12);
     let replies = cluster.run(0, async move |client| {
@@ -379,7 +357,7 @@ fn dismissed_client_gets_no_reply_after_a_dropped_one() {
 /// The second list has a frozen leader.
 #[test]
 fn dismissed_client_that_is_overdue_gets_the_jobs_of_its_earlier_pops() {
-    let mut cluster = Cluster::with_shards(4, 3, 5);
+    let mut cluster = Cluster::of(Scenario::quiet(3, 4));
     let list_at = |is_frozen: bool| {
         let is_at_leader =
             |shard| leader(&cluster.world, ShardId(shard).group()) == Some(cluster.leader);
