@@ -147,34 +147,28 @@ pub enum ControlCommand {
         role: ArchiveRole,
         point: Option<PointStatus>,
     },
-    /// Gives a planned split another new shard, on the same nodes. Needs `Feature::Refounding`.
+    /// Gives a planned split another new shard, on the same nodes.
     RefoundShard {
         number: u64,
         expected_epochs: [u64; 2],
     },
-    /// Needs `Feature::Verdicts`.
     ChangeVerdicts(VerdictChange),
-    /// Needs `Feature::LeaderPreference`.
     PreferLeaders {
         names: Vec<String>,
     },
-    /// Like `NotePoint`, for an archive with a name. Needs `Feature::NamedArchives`.
+    /// Like `NotePoint`, for an archive with a name.
     NoteArchive(ArchiveStatus),
-    /// Needs `Feature::NamedArchives`.
     ForgetArchive {
         role: ArchiveRole,
         name: String,
     },
-    /// Needs `Feature::DatabaseSettings`.
     SetLimit {
         database: Space,
         limit: Option<Limit>,
     },
-    /// Needs `Feature::ReplicaSetting`.
     SetReplicas {
         count: NonZeroU32,
     },
-    /// Needs `Feature::ShardSetting`.
     SetShards {
         minimum: NonZeroU32,
     },

@@ -8,13 +8,13 @@ use flotilla_types::wire::{DecodeError, decode_with_format, encode_with_format};
 use flotilla_types::{GroupId, LogIndex, Membership, NodeId, ReplicaKey, Term};
 
 const FORMAT: u8 = 2;
-/// The same, followed by the keys of the unsure replicas. From format level 3.
+/// The same, followed by the keys of the unsure replicas.
 const FORMAT_WITH_UNSURE: u8 = 3;
 /// The same, and then the extras of the control state.
 const FORMAT_WITH_EXTRAS: u8 = 4;
 /// The same, and then its fields of format level 4.
 const FORMAT_WITH_LEVEL_4: u8 = 5;
-/// The same, and then its `ShardSetting`. From format level 6.
+/// The same, and then its `ShardSetting`.
 const FORMAT_WITH_SHARD_SETTING: u8 = 6;
 /// Format 3, then all additions of the control state, then the keys of the complete replicas. From
 /// format level 7.

@@ -24,7 +24,6 @@ pub struct Layout {
     /// The number of past migrations, in the order of [`Rule::ALL`].
     pub ended: [u64; 5],
     /// The target of each merged shard, until that shard is dropped.
-    #[borsh(deserialize_with = "super::row::read_if_present")]
     pub merged: IdMap<ShardId, ShardId>,
 }
 

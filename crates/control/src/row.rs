@@ -31,7 +31,7 @@ const FORMAT: u8 = 4;
 const FORMAT_WITH_EXTRAS: u8 = 5;
 /// The same, and then its [`Level4`].
 const FORMAT_WITH_LEVEL_4: u8 = 6;
-/// The same, and then its `ShardSetting`. From format level 6.
+/// The same, and then its `ShardSetting`.
 const FORMAT_WITH_SHARD_SETTING: u8 = 7;
 /// The header or the whole state, and then its [`Additions`]. From format level 7.
 const FORMAT_WITH_ADDITIONS: u8 = 8;
@@ -59,18 +59,6 @@ pub(super) struct Level4 {
     leader_preference: Vec<String>,
     named_archives: Vec<ArchiveStatus>,
     databases: DatabaseSettings,
-}
-
-/// Earlier builds wrote the state without its last fields.
-pub(super) fn read_if_present<T: BorshDeserialize + Default>(
-    reader: &mut impl Read,
-) -> io::Result<T> {
-    let mut first = [0];
-    if reader.read(&mut first)? == 0 {
-        Ok(T::default())
-    } else {
-        T::deserialize_reader(&mut Read::chain(&first[..], reader))
-    }
 }
 
 impl RowKey {

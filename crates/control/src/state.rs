@@ -68,11 +68,9 @@ pub struct ControlState {
     /// The oldest first.
     pub join_tokens: Vec<JoinToken>,
     /// The restore point of the last complete backup; 0 if there is none.
-    #[borsh(deserialize_with = "super::row::read_if_present")]
     pub last_backup: Timestamp,
-    #[borsh(deserialize_with = "super::row::read_if_present")]
     pub layout: Layout,
-    /// The setting `notify-keyspace-events`. Needs `Feature::CommandEvents`.
+    /// The setting `notify-keyspace-events`.
     #[borsh(skip)]
     pub keyspace_events: Option<EventClasses>,
     /// Skipped fields are encoded after the others: see `row`.

@@ -122,23 +122,21 @@ pub enum AdminAction {
         role: ArchiveRole,
         point: Option<PointStatus>,
     },
-    /// Switch verdicts on or off. Needs `Feature::Verdicts`.
+    /// Switch verdicts on or off.
     AvoidSlowNodes {
         is_on: bool,
     },
-    /// Choose the nodes or zones that lead, in order. Needs `Feature::LeaderPreference`.
+    /// Choose the nodes or zones that lead, in order.
     PreferLeaders {
         /// Without any, leaders are spread.
         names: Vec<String>,
     },
-    /// Like `NotePoint`, for an archive with a name. Needs `Feature::NamedArchives`.
+    /// Like `NotePoint`, for an archive with a name.
     NoteArchive(ArchiveStatus),
-    /// Needs `Feature::NamedArchives`.
     ForgetArchive {
         role: ArchiveRole,
         name: String,
     },
-    /// Needs `Feature::DatabaseSettings`, like the next one.
     SetLimit {
         database: Space,
         limit: Option<Limit>,
@@ -150,13 +148,13 @@ pub enum AdminAction {
         name: String,
         rights: Rights,
     },
-    /// Give each shard this many replicas. Needs `Feature::ReplicaSetting`.
+    /// Give each shard this many replicas.
     SetReplicas {
         count: u32,
         /// The operator accepts that the cluster survives fewer failures.
         may_lower: bool,
     },
-    /// Change the minimum number of shards. Needs `Feature::ShardSetting`.
+    /// Change the minimum number of shards.
     SetShards {
         minimum: u32,
     },

@@ -1,4 +1,4 @@
-//! The size of a snapshot, and the copies that do not fit on a disk. Needs `Feature::SizedCopies`.
+//! The size of a snapshot, and the copies that do not fit on a disk.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use flotilla_types::{GroupId, ReplicaId};

@@ -1,4 +1,4 @@
-//! The sizes and limits of databases (decision 93). All of this needs `Feature::DatabaseSettings`.
+//! The sizes and limits of databases (decision 93).
 //!
 //! Each shard counts its bytes in a [`Tally`]. Its leader sends them in a [`UsageReport`], and the
 //! control leader divides the limits into [`Allowances`].

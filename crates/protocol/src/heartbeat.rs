@@ -1,11 +1,11 @@
-//! The heartbeat between two nodes. It needs `Feature::Echoes`.
+//! The heartbeat between two nodes.
 
 use crate::probes::Micros;
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use flotilla_types::{Instant, Timestamp};
 
-#[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Heartbeat {
     pub wall: Timestamp,
     /// Asks for a heartbeat in return.

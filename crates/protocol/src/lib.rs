@@ -11,7 +11,7 @@
 //! | [`admin`], [`access`] | requests of operators, and rights of users |
 //! | [`message`], [`report`], [`copies`] | messages between nodes |
 //! | [`keyspace`], [`ownership`], [`migration`] | slots, and how their keys move |
-//! | [`counts`], [`deadlines`], [`level`] | numbers of keys; requests that need format level 2 |
+//! | [`counts`], [`deadlines`] | numbers of keys |
 //! | [`status`], [`health`], [`stats`] | the status document and the metrics |
 
 pub mod access;
@@ -28,7 +28,6 @@ pub mod health;
 pub mod heartbeat;
 pub mod home;
 pub mod keyspace;
-pub mod level;
 pub mod message;
 pub mod migration;
 pub mod ownership;

@@ -54,7 +54,7 @@ pub enum PeerMessage {
         /// With the last chunk: the Raft message that offers the snapshot, and the encoded state of
         /// the replica.
         finish: Option<(Box<Message>, Bytes)>,
-        /// With the first chunk of a shard. Needs `Feature::SizedCopies`.
+        /// With the first chunk of a shard.
         size: Option<CopySize>,
     },
     /// The response to a chunk.
@@ -131,10 +131,6 @@ pub enum PeerMessage {
     Degraded {
         reason: DegradedReason,
     },
-    /// The sender's wall clock.
-    Clock {
-        wall: Timestamp,
-    },
     /// Asks for the replicas of a node, before a recovery.
     InventoryRequest {
         number: u64,
@@ -150,26 +146,22 @@ pub enum PeerMessage {
     Finish(TransactionId, Vec<GroupId>),
     /// See [`Request::Pause`].
     Pause(u32),
-    /// The epoch of the sender and the last changes that led to it, encoded. From format level 2.
+    /// The epoch of the sender and the last changes that led to it, encoded.
     ControlChanges(Bytes),
     /// Asks for the changes after this epoch, or for a full copy if the receiver no longer has
     /// them.
     ControlFetch {
         epoch: u64,
     },
-    /// Like [`PeerMessage::Clock`], and asks for one in return. From format level 2.
-    Probe {
-        wall: Timestamp,
-    },
-    /// Follows [`PeerMessage::ControlEpoch`]. From format level 2.
+    /// Follows [`PeerMessage::ControlEpoch`].
     ClusterTime {
         /// The time of the report on the reporting node's clock.
         report_at: Instant,
         clocks: ClockSummary,
     },
-    /// The members that the control leader does not reach. From format level 2.
+    /// The members that the control leader does not reach.
     Unreachable(Vec<NodeId>),
-    /// See [`Request::Ask`]. From format level 2.
+    /// See [`Request::Ask`].
     Ask {
         number: u64,
         question: Question,
@@ -178,26 +170,23 @@ pub enum PeerMessage {
         number: u64,
         body: Bytes,
     },
-    /// From format level 3, like the next two.
     LogEnds(LogEnds),
     /// An unsure replica asks another one for its term and the end of its log.
     StandingAsk(StandingQuestion),
     Standing(StandingQuestion, Box<Standing>),
-    /// Replaces `Clock` and `Probe`. From format level 4, like the next two.
     Heartbeat(Heartbeat),
     /// A scan of one shard, which the receiver may pass on to the leader.
     RelayedScan(ScanForward),
     /// For groups that the sender leads: a member lacks the entries after this index.
     NeededEntries(Vec<(GroupId, LogIndex)>),
-    /// From the control leader. Needs `Feature::DatabaseSettings`.
+    /// From the control leader.
     Allowances(Allowances),
-    /// The clients of the forwarded calls with these ids have given up. The ids are sorted. Needs
-    /// `Feature::Departures`.
+    /// The clients of the forwarded calls with these ids have given up. The ids are sorted.
     GaveUp(Vec<u64>),
     /// The same for clients that have left, so that their calls must not commit. Needs
     /// `Feature::WaitedDepartures`.
     Left(Vec<u64>),
-    /// Writers of this cache wait at the sender. Needs `Feature::BrakeReports`.
+    /// Writers of this cache wait at the sender.
     WritersWait(Space, WaitCause),
 }
 
@@ -264,11 +253,10 @@ pub struct Forward {
     pub term: Option<Term>,
     /// The sender cannot reach the leader, so the receiver may relay the request.
     pub may_relay: bool,
-    /// Needs `Feature::Sessions`.
     pub ticket: Option<WriteTicket>,
-    /// Only for the changes of clients. Needs `Feature::Departures`.
+    /// Only for the changes of clients.
     pub stamp: Option<Stamp>,
-    /// Only for a transaction or a step; with `Feature::BeyondQuotas` also for a write.
+    /// Only for a write, a transaction or a step.
     pub privileges: Privileges,
     pub request: Request,
 }
@@ -363,7 +351,7 @@ pub enum DegradedReason {
     DamagedStore,
     /// So many tables wait for that merge that it takes no writes.
     StuckStore,
-    /// Its checkpoints wait for merges. Needs `Feature::MergeBacklogs`.
+    /// Its checkpoints wait for merges.
     MergeBacklog,
 }
 
@@ -414,8 +402,6 @@ impl PeerMessage {
             }
             PeerMessage::LeaderCommits(_)
             | PeerMessage::LeaderCommitsSeen { .. }
-            | PeerMessage::Clock { .. }
-            | PeerMessage::Probe { .. }
             | PeerMessage::Heartbeat(_)
             | PeerMessage::NeededEntries(_)
             | PeerMessage::Allowances(_)
@@ -587,7 +573,6 @@ impl PeerMessage {
             }
             PeerMessage::Addresses(addresses) => out.write_value(&(22u8, addresses)),
             PeerMessage::Degraded { reason } => out.write_value(&(23u8, reason)),
-            PeerMessage::Clock { wall } => out.write_value(&(24u8, wall)),
             PeerMessage::InventoryRequest { number } => out.write_value(&(25u8, number)),
             PeerMessage::Inventory { number, inventory } => {
                 out.write_value(&(26u8, number, inventory))
@@ -597,7 +582,6 @@ impl PeerMessage {
             PeerMessage::Pause(ms) => out.write_value(&(29u8, ms)),
             PeerMessage::ControlChanges(changes) => out.write_value(&(30u8, changes)),
             PeerMessage::ControlFetch { epoch } => out.write_value(&(31u8, epoch)),
-            PeerMessage::Probe { wall } => out.write_value(&(32u8, wall)),
             PeerMessage::ClusterTime { report_at, clocks } => {
                 out.write_value(&(33u8, report_at, clocks))
             }
@@ -620,6 +604,7 @@ impl PeerMessage {
         }
     }
 
+    /// The kinds 24 and 32 are retired.
     pub fn decode(r: &mut Reader) -> Result<PeerMessage, DecodeError> {
         Ok(match r.u8("message kind")? {
             1 => PeerMessage::Raft { group: r.value("group")?, message: Message::decode(r)? },
@@ -694,7 +679,6 @@ impl PeerMessage {
             }
             22 => PeerMessage::Addresses(r.value("addresses")?),
             23 => PeerMessage::Degraded { reason: r.value("reason")? },
-            24 => PeerMessage::Clock { wall: r.value("wall clock")? },
             25 => PeerMessage::InventoryRequest { number: r.u64("inventory number")? },
             26 => PeerMessage::Inventory {
                 number: r.u64("inventory number")?,
@@ -705,7 +689,6 @@ impl PeerMessage {
             29 => PeerMessage::Pause(r.value("time")?),
             30 => PeerMessage::ControlChanges(r.bytes("control changes")?),
             31 => PeerMessage::ControlFetch { epoch: r.u64("epoch")? },
-            32 => PeerMessage::Probe { wall: r.value("wall clock")? },
             33 => PeerMessage::ClusterTime {
                 report_at: r.value("clock")?,
                 clocks: r.value("wall clocks")?,
@@ -790,8 +773,7 @@ mod tests {
         let time = b"\x21\x01\0\0\0\0\0\0\0\x03\0\0\0\x02\0\0\0\
                      \x04\0\0\0\0\0\0\0\x06\0\0\0\0\0\0\0\x05\0\0\0\0\0\0\0";
         for (message, bytes) in [
-            (PeerMessage::Probe { wall: Timestamp(7) }, &b"\x20\x07\0\0\0\0\0\0\0"[..]),
-            (PeerMessage::ClusterTime { report_at: Instant::from_nanos(1), clocks }, time),
+            (PeerMessage::ClusterTime { report_at: Instant::from_nanos(1), clocks }, &time[..]),
             (PeerMessage::Unreachable(vec![NodeId(9)]), b"\x22\x01\0\0\0\x09\0\0\0\0\0\0\0"),
         ] {
             assert_encoding(&message, bytes);
@@ -799,7 +781,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_of_level_4_keep_their_encoding() {
+    fn heartbeats_and_relays_keep_their_encoding() {
         use crate::heartbeat::Echo;
         use crate::probes::Micros;
         let heartbeat = Heartbeat {

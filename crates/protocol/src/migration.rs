@@ -82,8 +82,7 @@ pub enum MigrationStep {
         /// The source's position.
         position: Position,
     },
-    /// Like `Release`, unless the source has more voters than its target. Needs
-    /// `Feature::CheckedReleases`.
+    /// Like `Release`, unless the source has more voters than its target.
     CheckedRelease {
         number: u64,
         size: Size,

@@ -20,23 +20,22 @@ use std::time::Duration;
 const FORMAT: u8 = 9;
 /// The same, followed by each [`SlotReport::clock_ahead_ms`] that is not 0.
 const FORMAT_WITH_CLOCKS: u8 = 10;
-/// The same, followed by [`Report::unsure`]. From format level 3.
+/// The same, followed by [`Report::unsure`].
 const FORMAT_WITH_UNSURE: u8 = 11;
-/// The same, followed by [`Report::hot_keys`]. Needs `Feature::HotKeys`.
+/// The same, followed by [`Report::hot_keys`].
 const FORMAT_WITH_HOT_KEYS: u8 = 12;
-/// The same, followed by [`Report::probes`]. Needs `Feature::Verdicts`.
+/// The same, followed by [`Report::probes`].
 const FORMAT_WITH_PROBES: u8 = 13;
 /// The same with optional probes, followed by [`Report::usage`].
 const FORMAT_WITH_USAGE: u8 = 14;
-/// The same, followed by [`Probes::loop_delay`]. Needs `Feature::LoopDelays`.
+/// The same, followed by [`Probes::loop_delay`].
 const FORMAT_WITH_LOOP_DELAY: u8 = 15;
 /// Precedes [`Report::waiting_copies`] and [`Report::has_damaged_table`], which a report of another
-/// format follows. Needs `Feature::SizedCopies`.
+/// format follows.
 const FORMAT_WITH_COPIES: u8 = 16;
-/// Precedes [`Report::indexes`], which a report of another format follows. Needs `Feature::Search`.
+/// Precedes [`Report::indexes`], which a report of another format follows.
 const FORMAT_WITH_INDEXES: u8 = 17;
-/// Precedes [`Report::sentinel`], which a report of another format follows. Needs
-/// `Feature::SentinelAddresses`.
+/// Precedes [`Report::sentinel`], which a report of another format follows.
 const FORMAT_WITH_SENTINEL: u8 = 18;
 
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]

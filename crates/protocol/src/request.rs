@@ -53,9 +53,9 @@ pub enum Request {
     Pause(u32),
     Call(Box<RoutedCall>),
     Ask(Question),
-    /// Linearizable reads of at least one key, each at its own moment. Needs `Feature::GetBatches`.
+    /// Linearizable reads of at least one key, each at its own moment.
     GetBatch(GroupId, Arc<[Key]>),
-    /// Its reply is a [`Reply::Transaction`] without results. Needs `Feature::PutBatches`.
+    /// Its reply is a [`Reply::Transaction`] without results.
     PutBatch(GroupId, Arc<PutBatch>),
 }
 
@@ -180,15 +180,6 @@ impl Request {
     #[inline]
     pub fn is_reservation(&self) -> bool {
         self.shard_read().and_then(ShardRead::reservation).is_some()
-    }
-
-    /// Whether it needs `Feature::Calls`.
-    pub fn is_for_executors(&self) -> bool {
-        matches!(self, Request::Call(_))
-            || matches!(
-                self.shard_read(),
-                Some(ShardRead::Reserve(..) | ShardRead::Release(_) | ShardRead::Renew(_))
-            )
     }
 
     #[inline]

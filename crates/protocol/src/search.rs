@@ -1,4 +1,4 @@
-//! The requests of a search to the leader of one shard (decision 112). They need `Feature::Search`.
+//! The requests of a search to the leader of one shard (decision 112).
 //!
 //! Tasks and answers are those of `flotilla-search`. Only the threads that read rows decode them.
 

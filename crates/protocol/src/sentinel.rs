@@ -1,4 +1,4 @@
-//! What the Sentinels of the nodes tell each other. It needs `Feature::Sentinels`.
+//! What the Sentinels of the nodes tell each other.
 
 use crate::call::{Question, Topic};
 use borsh::{BorshDeserialize, BorshSerialize};
@@ -49,10 +49,10 @@ pub struct Announcement {
     pub is_serving: bool,
     /// Only for the buckets in which a client has asked.
     pub choices: IdMap<Bucket, Choice>,
-    /// In ascending order. They need `Feature::SentinelRoles`.
+    /// In ascending order.
     #[borsh(skip)]
     pub referrals: Vec<Referral>,
-    /// Only in a compact cluster, until it spreads. They need `Feature::ShardSetting`.
+    /// Only in a compact cluster, until it spreads.
     #[borsh(skip)]
     pub connections: Option<Connections>,
 }

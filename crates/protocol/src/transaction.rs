@@ -61,13 +61,10 @@ pub enum ShardWrite {
     Restore(RestoreStep),
     Migrate(MigrationStep),
     /// Like [`ShardWrite::Forget`], for transactions of removed nodes, which may still run. The
-    /// shard then answers them with [`ShardReply::Fenced`]. Needs `Feature::Fences`.
+    /// shard then answers them with [`ShardReply::Fenced`].
     Fence(Vec<TransactionId>),
-    /// Needs `Feature::Sessions`.
     Session(SessionStep),
-    /// Needs `Feature::DatabaseSettings`.
     Database(DatabaseStep),
-    /// Needs `Feature::Search`.
     Index(IndexStep),
 }
 
@@ -110,19 +107,17 @@ pub enum ShardRead {
     /// Reserves the keys of a part, and then reads it without a leadership check.
     Reserve(ReservationId, Part),
     Release(ReservationId),
-    /// Like `Count`, for all databases. Needs format level 2.
+    /// Like `Count`, for all databases.
     Counts(Slots),
-    /// Needs format level 2.
     Deadlines(DeadlineRequest),
-    /// Restarts the time of a reservation. Needs `Feature::LongCalls`.
+    /// Restarts the time of a reservation.
     Renew(ReservationId),
-    /// Replaces `Reserve`. Needs `Feature::Ages`, and so do the next ones.
+    /// Replaces `Reserve`.
     ReserveByAge(Reserve),
     /// The leader shortens the life of a new home.
     OfferHome(HomeOfKeys),
     /// Reads a part without a leadership check, for a run whose commit checks its rows.
     Peek(Part),
-    /// Needs `Feature::Search`.
     Search(SearchRead),
 }
 

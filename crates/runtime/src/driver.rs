@@ -331,16 +331,10 @@ impl Driver {
         for (to, message) in messages {
             self.runtime.links.send(to, message);
         }
-        let has_promises = Feature::Sessions.is_allowed_at(self.published.format_level);
         for (reply_id, reply) in replies {
             // Values that another node has read count here, because the client is connected to
             // this node.
-            let unread = &self.shared.unread;
-            let reply = if has_promises {
-                unread.add_promised_reply(reply)
-            } else {
-                unread.add_reply(reply)
-            };
+            let reply = self.shared.unread.add_promised_reply(reply);
             self.reply(reply_id, reply);
         }
         for job in reads {

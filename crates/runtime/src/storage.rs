@@ -74,8 +74,7 @@ pub fn open_store(
     let options = EngineOptions {
         cache_bytes: ByteSize(limits.memory.cache_bytes as u64),
         table_bytes: ByteSize(limits.memory.table_bytes() as u64),
-        compression: Compression::of_format_level(data_dir.format()),
-        allows_whole_filters: Feature::WholeFilters.is_allowed_at(data_dir.format()),
+        compression: Compression::Lz4,
         open_tables_max: file_limit::files_max()
             .map_or(usual.open_tables_max, |files| (files / 4) as usize),
     };

@@ -87,8 +87,7 @@ impl World {
 
     /// Of a stopped node. Returns false if the log could not show that.
     pub fn remove_newest_segment(&mut self, host: HostNumber) -> bool {
-        let is_removed = Feature::ContinuedSegments.is_allowed_at(self.scenario.formats.max)
-            && remove_newest_segment(&self.hosts[host].disk).is_some();
+        let is_removed = remove_newest_segment(&self.hosts[host].disk).is_some();
         if is_removed {
             self.note_lost_writes(Fault::BadSector, host);
         }
@@ -120,7 +119,6 @@ impl World {
             host.flipped_rows.is_empty()
                 && host.running().is_some_and(|running| {
                     running.node.stats().damaged == 0
-                        && running.node.control().allows(Feature::UnsureReplicas)
                         && running.log.has_sector_checksums()
                 })
         });

@@ -108,9 +108,6 @@ enum Command {
         #[arg(default_values_t = [6, 24, 96])]
         #[arg(value_parser = clap::value_parser!(u32).range(3..=1000))]
         nodes: Vec<u32>,
-        /// Format level of the clusters
-        #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u32).range(1..=2))]
-        level: u32,
         /// Run this seed
         #[arg(long, default_value_t = 1)]
         seed: u64,
@@ -172,7 +169,7 @@ fn main() -> ExitCode {
             return run_fleet(script, seeds, FleetSize { nodes, zones, shards });
         }
         Some(Command::Resharding { filter, seeds }) => return run_resharding(seeds, &filter),
-        Some(Command::Traffic { nodes, level, seed }) => return run_traffic(&nodes, level, seed),
+        Some(Command::Traffic { nodes, seed }) => return run_traffic(&nodes, seed),
         None => {}
     }
     let size =
@@ -285,13 +282,13 @@ fn run_moves(
     if is_success { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-fn run_traffic(sizes: &[u32], level: u32, seed: u64) -> ExitCode {
+fn run_traffic(sizes: &[u32], seed: u64) -> ExitCode {
     println!("       median idle node, per second                   busiest node   control change");
     println!("nodes       messages          bytes         frames      messages/s   bytes per node");
     let mut first = None;
     for nodes in sizes {
         let Traffic { median, max, change_bytes_per_node } =
-            match traffic::measure(*nodes, level, seed) {
+            match traffic::measure(*nodes, seed) {
                 Ok(traffic) => traffic,
                 Err(detail) => {
                     eprintln!("{nodes} nodes FAILED: {detail}");

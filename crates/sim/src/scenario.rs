@@ -200,26 +200,11 @@ impl Scenario {
         };
         scenario.faults = draw_faults(&scenario, &mut rng);
         // These depend on the seed's number, so that each short range of seeds has them.
-        if seed % 6 == 5 && family != Family::Calls {
-            scenario.formats.max = 1;
-        }
-        if seed % 6 == 2 {
-            scenario.formats.max = 2;
-        }
         if seed % 5 == 4 {
             scenario.node.memory = draw_budget(scenario.workload.value_bytes_max, &mut rng);
         }
-        if seed % 12 == 10 {
-            scenario.formats.max = 3;
-        }
-        if seed % 12 == 7 {
-            scenario.formats.max = 4;
-        }
-        if seed % 12 == 4 {
-            scenario.formats.max = 5;
-        }
-        if seed % 24 == 21 {
-            scenario.formats.max = 6;
+        if seed % 12 == 5 {
+            scenario.formats.max = scenario.formats.min;
         }
         // Otherwise few replicas would ever need a snapshot.
         scenario.node.kept_log_bytes_max = [0, 16 << 10, 0, 1 << 20][seed as usize % 4];

@@ -35,13 +35,12 @@ pub struct Rates {
     pub bytes: f64,
 }
 
-/// Runs a cluster of at least three nodes at a format level.
+/// Runs a cluster of at least three nodes.
 ///
 /// # Errors
 /// If the cluster does not become idle, or a checker fails.
-pub fn measure(nodes: u32, format_level: u32, seed: u64) -> Result<Traffic, String> {
-    let mut scenario = Scenario::quiet(nodes as usize, SHARDS_PER_NODE * nodes);
-    scenario.formats.max = format_level;
+pub fn measure(nodes: u32, seed: u64) -> Result<Traffic, String> {
+    let scenario = Scenario::quiet(nodes as usize, SHARDS_PER_NODE * nodes);
     let mut world = World::new(seed, scenario, Lines::Dropped);
     world.healed = true;
     let epoch = settle(&mut world)?;

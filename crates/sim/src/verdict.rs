@@ -54,9 +54,7 @@ impl World {
         if self.scenario.family.has_calls() {
             self.calls = Some(calls::Calls::of(self.scenario.family).into());
         }
-        if self.scenario.family == Family::Calls
-            && Feature::Departures.is_allowed_at(self.scenario.formats.max)
-        {
+        if self.scenario.family == Family::Calls {
             self.schedule(Duration::from_secs(1), SimEvent::Orders);
         }
         if self.scenario.family.reshards() {
@@ -519,13 +517,10 @@ fn unready_nodes(world: &World) -> impl Iterator<Item = String> {
     })
 }
 
-/// Without fences, the committed transactions of a removed coordinator stay (decision 32).
-fn open_transactions(world: &World, control: &ControlState) -> Vec<String> {
-    let has_removed = control.nodes.values().any(|node| node.state == NodeState::Removed);
-    let keeps_committed = has_removed && !control.allows(Feature::Fences);
+fn open_transactions(world: &World) -> Vec<String> {
     views(world)
         .into_iter()
-        .filter(|(_, view)| view.prepared > 0 || (view.committed > 0 && !keeps_committed))
+        .filter(|(_, view)| view.prepared > 0 || view.committed > 0)
         .map(|(_, view)| format!("{} has rows of transactions", view.group))
         .collect()
 }

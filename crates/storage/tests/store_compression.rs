@@ -1,4 +1,4 @@
-//! Compressed tables: their size, their format level, and their damage.
+//! Compressed tables: their size and their damage.
 #![allow(clippy::disallowed_methods, reason = "the engine uses real files")]
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -22,8 +22,7 @@ fn json_rows() -> Rows {
     (100..300).map(|id| (format!("user/{id}").into(), value(id).into())).collect()
 }
 
-fn open(directory: &Path, level: u32) -> EngineStore {
-    let compression = Compression::of_format_level(level);
+fn open(directory: &Path, compression: Compression) -> EngineStore {
     EngineStore::open(directory, EngineOptions { compression, ..Default::default() }).unwrap()
 }
 
@@ -37,11 +36,11 @@ fn read(directory: &Path) -> Result<Rows, StoreError> {
 }
 
 #[test]
-fn level_1_never_compresses_and_compactions_at_level_2_convert_its_tables() {
+fn compactions_compress_plain_tables() {
     let directory = tempfile::tempdir().unwrap();
     let rows = json_rows();
     let value_bytes = rows.iter().map(|(_, value)| value.len() as u64).sum::<u64>();
-    let store = open(directory.path(), 1);
+    let store = open(directory.path(), Compression::None);
     for runs in 1..=4 {
         write(&store, &rows);
         assert!(store.disk_bytes() > runs * value_bytes);
@@ -50,7 +49,7 @@ fn level_1_never_compresses_and_compactions_at_level_2_convert_its_tables() {
     assert!((value_bytes..2 * value_bytes).contains(&store.disk_bytes()));
     drop(store);
 
-    let store = open(directory.path(), 2);
+    let store = open(directory.path(), Compression::Lz4);
     for _ in 0..8 {
         write(&store, &rows[..1]);
     }
@@ -67,9 +66,9 @@ fn incompressible_values_need_almost_no_more_space() {
     for (_, value) in &mut rows {
         *value = (0..1_000).map(|_| rng.next_u64() as u8).collect();
     }
-    let [plain, compressed] = [1, 2].map(|level| {
+    let [plain, compressed] = [Compression::None, Compression::Lz4].map(|compression| {
         let directory = tempfile::tempdir().unwrap();
-        let store = open(directory.path(), level);
+        let store = open(directory.path(), compression);
         write(&store, &rows);
         store.disk_bytes()
     });
@@ -87,7 +86,7 @@ fn fixture_of_level_2_is_readable() {
 #[test]
 fn flipped_bit_in_a_compressed_block_is_damage() {
     let directory = tempfile::tempdir().unwrap();
-    let store = open(directory.path(), 2);
+    let store = open(directory.path(), Compression::Lz4);
     write(&store, &json_rows());
     let block_bytes = store.disk_bytes() as usize;
     drop(store);
@@ -113,7 +112,7 @@ fn view_knows_the_space_that_a_copy_of_its_rows_needs() {
         };
         let rows: Rows = (1_000..2_000).map(|id| (format!("{id}").into(), value())).collect();
         let directories = [(); 2].map(|()| tempfile::tempdir().unwrap());
-        let [source, copy] = [0, 1].map(|at| open(directories[at].path(), 2));
+        let [source, copy] = [0, 1].map(|at| open(directories[at].path(), Compression::Lz4));
         write(&source, &rows);
         // A third of the source is garbage.
         write(&source, &rows[..500]);

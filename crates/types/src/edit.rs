@@ -25,24 +25,21 @@ pub enum Edit {
     /// Sets or removes the deadline of an existing key. A deadline in the past deletes the key.
     SetDeadline { ttl: Option<Ttl>, rules: Vec<DeadlineRule> },
     /// Sets the type and the value: the first `prefix` bytes of the old value, `middle`, and the
-    /// last `suffix` bytes of the old value. Needs format level 2.
+    /// last `suffix` bytes of the old value.
     ///
     /// It ignores expiry, so that new pages always get their head: it builds on an expired row, and
     /// writes the row even if the deadline has passed. If the old value is too short, its condition
     /// counts as false.
     Store { tag: Tag, prefix: u32, middle: Bytes, suffix: u32, lifetime: Lifetime },
-    /// Deletes a head without a garbage marker, because another key takes over its pages. Needs
-    /// format level 2.
+    /// Deletes a head without a garbage marker, because another key takes over its pages.
     Detach,
     /// Changes no row, but counts as a write for `Expected::AbsentSince`. It stands for a key that
-    /// one commit has created and removed. Needs `Feature::RecentRemovals`.
+    /// one commit has created and removed.
     Touch,
-    /// Like `Store`, with several ranges. If it keeps the value, watches see a new deadline. Needs
-    /// `Feature::JoinedCalls`.
+    /// Like `Store`, with several ranges. If it keeps the value, watches see a new deadline.
     Patch { tag: Tag, patch: Patch, lifetime: Lifetime },
     /// Patches a string, and keeps its deadline. If its transaction has written that string before,
-    /// it costs only its own bytes: both share one buffer and one write of the rows. Needs
-    /// `Feature::Amendments`.
+    /// it costs only its own bytes: both share one buffer and one write of the rows.
     Amend(Patch),
 }
 

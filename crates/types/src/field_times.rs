@@ -13,7 +13,7 @@ pub struct FieldTimes {
 impl FieldTimes {
     pub const NONE: FieldTimes = FieldTimes { due: None, end: None };
     pub const BYTES: usize = 16;
-    /// The format of such a head. Needs `Feature::FieldDeadlines`.
+    /// The format of such a head.
     pub const HEAD_FORMAT: u8 = 3;
     /// The same while its index has stale entries.
     pub const STALE_HEAD_FORMAT: u8 = 4;

@@ -121,8 +121,7 @@ pub enum IndexPart {
     Vectors = 4,
 }
 
-/// Repeated and late steps cost time, but change no result of a search. They need
-/// `Feature::Search`.
+/// Repeated and late steps cost time, but change no result of a search.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub enum IndexStep {
     /// With the rows of their definitions.

@@ -216,7 +216,7 @@ impl Condition {
     pub const IF_PRESENT: Condition = Condition { if_match: Some(Match::Any), if_none_match: None };
     pub const IF_ABSENT: Condition = Condition { if_match: None, if_none_match: Some(Match::Any) };
 
-    /// Also refuses the write if the key is not a string. Needs format level 2.
+    /// Also refuses the write if the key is not a string.
     ///
     /// An `if_none_match` is kept: [`Condition::IF_ABSENT`] already excludes such keys.
     #[must_use]

@@ -16,7 +16,7 @@ pub struct Pages {
 
 impl Pages {
     pub const BYTES: usize = ID_BYTES + 2;
-    /// The next byte of a head whose index has stale entries. Needs `Feature::DeferredRemovals`.
+    /// The next byte of a head whose index has stale entries.
     pub const STALE_HEAD_FORMAT: u8 = 2;
 
     /// The pages of a value, if it has any.

@@ -21,7 +21,7 @@ pub struct Rights {
     pub write: Vec<Bytes>,
     /// An administrator has all. Fewer need `Feature::DatabaseSettings`.
     pub databases: DatabaseSet,
-    /// Quotas refuse this user only at a higher mark. Needs `Feature::BeyondQuotas`.
+    /// Quotas refuse this user only at a higher mark.
     pub is_beyond_quota: bool,
 }
 

@@ -30,8 +30,7 @@ pub enum Expected {
     Version(Version),
     /// False for a collection.
     Value(Bytes),
-    /// The key is absent, and was not written after this version of its shard. Needs
-    /// `Feature::RecentRemovals`.
+    /// The key is absent, and was not written after this version of its shard.
     AbsentSince(Version),
 }
 
@@ -43,10 +42,9 @@ pub enum Operation {
     Head(Key),
     Write(Mutation),
     /// Adds a reply to a session. If the shard refuses its ticket, it refuses the whole
-    /// transaction. Needs `Feature::Sessions`.
+    /// transaction.
     Keep(Box<KeptReply>),
-    /// Like `Head`, but an absent key yields [`OperationResult::AbsentAt`]. Needs
-    /// `Feature::RecentRemovals`.
+    /// Like `Head`, but an absent key yields [`OperationResult::AbsentAt`].
     Watch(Key),
 }
 
@@ -72,8 +70,7 @@ pub enum OperationResult {
     Written(MutationResult),
     /// The key is absent at this version of its shard.
     AbsentAt(Version),
-    /// The reply was lost, and its session has not kept this large value. Needs
-    /// `Feature::PartialResults`.
+    /// The reply was lost, and its session has not kept this large value.
     NotKept,
 }
 

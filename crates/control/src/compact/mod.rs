@@ -13,7 +13,6 @@ use flotilla_types::{Feature, GroupId, NodeId, SLOT_COUNT, ShardId};
 use std::num::NonZeroU32;
 use std::time::Duration;
 
-/// Needs `Feature::ShardSetting`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct ShardSetting {
     minimum: NonZeroU32,
@@ -24,7 +23,7 @@ pub struct ShardSetting {
 impl ControlState {
     /// Gives a new cluster the setting, if its rules differ from those without one.
     pub fn adopt_first_shards(&mut self) {
-        if self.shards_min == 1 && self.allows(Feature::ShardSetting) {
+        if self.shards_min == 1 {
             self.shard_setting = Some(ShardSetting { minimum: NonZeroU32::MIN, next_shard: 0 });
         }
     }

@@ -180,8 +180,7 @@ impl<'a> Resharding<'a> {
     /// A lost founder never answers the unsure ones, and only a leader could replace it.
     fn needs_new_founders(&self, Migration { number, source, target, .. }: Migration) -> bool {
         let group = target.group();
-        self.state.allows(Feature::Refounding)
-            && self.state.layout.is_planned(group)
+        self.state.layout.is_planned(group)
             && self.observed.live_report(group).is_none()
             && self.observed.damaged.iter().any(|key| key.group == group)
             // A recovered control group may have lost the later stages.

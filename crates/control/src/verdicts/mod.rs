@@ -17,7 +17,7 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use flotilla_protocol::verdict::Finding;
 use flotilla_types::{IdMap, NodeId};
 
-/// The part of the control state. It is empty without `Feature::Verdicts`.
+/// The part of the control state.
 #[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Verdicts {
     is_off: bool,

@@ -7,6 +7,7 @@ use flotilla_node::fuzzing;
 use flotilla_protocol::call::{Question, RoutedCall, Topic};
 use flotilla_protocol::copies::CopySize;
 use flotilla_protocol::get_batch::{GetResult, GetResults, GetResultsBuilder};
+use flotilla_protocol::heartbeat::Heartbeat;
 use flotilla_protocol::message::{
     DegradedReason, Forward, LeaderCommit, LeaderCommits, PeerMessage, ScanForward,
 };
@@ -325,7 +326,7 @@ pub(super) fn messages() -> Vec<PeerMessage> {
         },
         PeerMessage::ControlAsk { epoch: 3, orphan: Some((group, ReplicaId(3))) },
         PeerMessage::Digest { group, replica: ReplicaId(3), index: LogIndex(9), hash: 1 },
-        PeerMessage::Clock { wall: Timestamp(1) },
+        PeerMessage::Heartbeat(Heartbeat { wall: Timestamp(1), ..Heartbeat::default() }),
         PeerMessage::LeaderCommits(LeaderCommits {
             sent_at: Instant::from_nanos(5),
             receiver_clock: Instant::ZERO,

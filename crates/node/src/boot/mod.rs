@@ -245,12 +245,6 @@ impl Boot {
         Ok(())
     }
 
-    /// The format level of the node's cluster, as far as the log knows it.
-    pub fn format_level(&self) -> Option<u32> {
-        let identity = Identity::decode(self.recovered.identity.clone()?).ok()?;
-        Some(identity.last_control().ok()??.format_level)
-    }
-
     /// The batch of [`BootStep::WriteLog`] is synced, and the log was opened again.
     pub fn log_opened(&mut self, recovered: Recovered) {
         self.recovered = recovered;

@@ -18,7 +18,7 @@ impl Cluster {
         cx: &Context,
         turn: &mut Turn,
     ) -> Option<Allowances> {
-        if !control.is_current || !cx.control.allows(Feature::DatabaseSettings) {
+        if !control.is_current {
             return None;
         }
         let all = self.reports.usages.divide(&cx.control);

@@ -1,8 +1,8 @@
 //! Passes this node's control state on to nodes with an older copy.
 //!
-//! At format level 1, each of these messages is a full copy. From level 2, the control leader sends
-//! only the changes. Any node that learns of an older copy announces its own epoch, and the other
-//! node then fetches the missing changes from one of them (`control_receiver`).
+//! The control leader sends only the changes. Any node that learns of an older copy announces its
+//! own epoch, and the other node then fetches the missing changes from one of them
+//! (`control_receiver`).
 
 use crate::turn::{Context, Turn};
 use bytes::Bytes;
@@ -48,15 +48,12 @@ impl ControlSender {
     }
 
     /// The message for the nodes that were up to date at this epoch.
-    pub(crate) fn update_since(&mut self, epoch: u64, control: &ControlState) -> PeerMessage {
+    pub(crate) fn update_since(&self, epoch: u64, control: &ControlState) -> PeerMessage {
         self.changes_since(epoch, control).unwrap_or_else(|| self.announcement(control))
     }
 
     /// The message for a node with an older copy, which other nodes may answer too.
-    pub(crate) fn announcement(&mut self, control: &ControlState) -> PeerMessage {
-        if !control.allows(Feature::ControlChanges) {
-            return self.full_copy(control);
-        }
+    pub(crate) fn announcement(&self, control: &ControlState) -> PeerMessage {
         changes_message(control, Vec::new())
     }
 
@@ -90,7 +87,7 @@ impl ControlSender {
     }
 
     fn changes_since(&self, epoch: u64, control: &ControlState) -> Option<PeerMessage> {
-        if !control.allows(Feature::ControlChanges) || self.history_end() != control.epoch {
+        if self.history_end() != control.epoch {
             return None;
         }
         let first = self.history.front()?.epoch_before;

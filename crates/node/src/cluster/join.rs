@@ -97,7 +97,7 @@ pub(super) fn handle_join(
     {
         // A node with another name may only have got a recycled address.
         let is_unnamed = join.profile.name == generated_name(join.id);
-        if !join.replace || !is_unnamed || !cx.control.allows(Feature::ReplacementByAddress) {
+        if !join.replace || !is_unnamed {
             let NodeProfile { name, peer, .. } = &record.profile;
             let detail = format!(
                 "{peer} is the address of the member {name}: if its data is lost, add `--name \
@@ -121,10 +121,6 @@ pub(super) fn handle_join(
                 String::from_utf8_lossy(&refused.body),
             );
         }
-    }
-    if join.profile.data_format == 0 {
-        let detail = "release 0.1 cannot run beside this one: upgrade the node, then let it join";
-        return turn.refuse(waiter.to, FailureReason::Forbidden, detail);
     }
     let JoinRequest { id: node, profile, token, .. } = join;
     let command = match token.filter(|token| cx.control.nodes_left_for(*token).is_some()) {

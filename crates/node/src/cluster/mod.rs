@@ -133,7 +133,7 @@ impl Cluster {
                 from,
                 PeerMessage::ControlEpoch { epoch: cx.control.epoch, report_at: report.at },
             );
-            if let Some(time) = cx.peers.cluster_time(report.at, &cx.control, cx.now) {
+            if let Some(time) = cx.peers.cluster_time(report.at, cx.now) {
                 turn.send(from, time);
             }
         }
@@ -149,7 +149,7 @@ impl Cluster {
             self.removals = Removals::default();
             self.resharder = Resharder::default();
         }
-        if cx.control.allows(Feature::Verdicts) && control.membership.is_some() {
+        if control.membership.is_some() {
             self.judge.watch(&self.reports.sightings(cx), &cx.control.verdicts, cx.now.instant);
         } else {
             self.judge = Judge::default();

@@ -8,7 +8,7 @@ use flotilla_types::{IdMap, Instant, NodeId};
 use std::time::Duration;
 
 /// A dismissed Redis connection has 10 s for its replies, and the node must first learn that it has
-/// no replicas. A node of release 0.6.0 keeps its clients, so its removal waits this long.
+/// no replicas.
 const WAIT_TIME_MAX: Duration = Duration::from_secs(12);
 
 /// On the control group's leader: since when each node without replicas awaits its removal.

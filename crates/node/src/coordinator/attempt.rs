@@ -197,19 +197,16 @@ impl Attempt {
 
     fn send_requests(&mut self, task: u64, cx: &Context, turn: &mut Turn) {
         let now = cx.now.instant;
-        // Before `Feature::Ages`, a prepare may wait. It then has locks only in lower shards.
-        let mut may_prepare = true;
         for (at, participant) in self.participants.iter_mut().enumerate() {
             let needs_resolve = !participant.has_ended()
                 && (participant.answer == Answer::Silent || self.decision.is_some());
             let group = participant.group;
             match (participant.contact, &mut self.client) {
-                (Contact::Unsent, Some(client)) if may_prepare || !client.may_wait() => {
+                (Contact::Unsent, Some(client)) => {
                     participant.contact = Contact::Preparing;
                     let participants = client.groups.clone();
-                    let may_wait = client.may_wait();
                     let step = client.parts[at].share(|part| {
-                        ShardWrite::Prepare(Prepare { id: self.id, participants, part, may_wait })
+                        ShardWrite::Prepare(Prepare { id: self.id, participants, part, may_wait: false })
                     });
                     // The rest of the time is for a query.
                     let expires = now + (client.waiter.expires - now) * 9 / 10;
@@ -223,8 +220,6 @@ impl Attempt {
                 }
                 _ => {}
             }
-            may_prepare &= participant.answer != Answer::Silent;
-            planted_bug!(cx, UnorderedWaits, may_prepare = true);
         }
     }
 
@@ -242,13 +237,12 @@ impl Attempt {
     /// A query finds nothing if a transaction was never prepared. But it also finds nothing if
     /// other nodes have committed and forgotten it, or if a recovery has lost it.
     fn check_abort(&self, cx: &Context) -> Abort {
-        // Nodes of the earlier release forget without a fence, and a dropped shard loses it.
-        let trusts_fences = cx.control.allows(Feature::Fences) && !cx.is_removed(cx.me);
         if self.is_fenced {
             Abort::Doubtful("this node was removed from the cluster during the transaction")
         } else if !self.can_commit() {
             Abort::Certain
-        } else if !trusts_fences {
+        } else if cx.is_removed(cx.me) {
+            // A dropped shard has lost its fence.
             Abort::Doubtful("the answer of a shard to the transaction was lost")
         } else if self.committed().next().is_some() {
             Abort::Doubtful("a recovered shard has lost its part of the transaction")

@@ -199,11 +199,6 @@ impl Client {
         turn.follow_ups.push(FollowUp::Send { waiter, request });
     }
 
-    /// Before `Feature::Ages`, it locks one shard after the other and waits, instead of reserving.
-    pub(super) fn may_wait(&self) -> bool {
-        self.is_contended && self.terms().reservation.is_none()
-    }
-
     /// Whether a shard has refused it only to free its other locks, and it has time for another
     /// wait. A key whose holder is stuck refuses at once.
     pub(super) fn may_wait_again(&self, now: Instant) -> bool {

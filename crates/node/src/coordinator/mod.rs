@@ -197,7 +197,7 @@ impl Coordinator {
         turn: &mut Turn,
     ) {
         client.attempted_at = cx.now.instant;
-        if client.is_contended && cx.control.allows(Feature::Ages) {
+        if client.is_contended {
             self.reserve(client, place, cx.now.instant, turn);
         } else {
             self.start_attempt(client, place, cx, turn);
@@ -345,7 +345,7 @@ impl Coordinator {
         planted_bug!(cx, DeleteBeforeAnswer, return attempt.list_committed(&mut self.to_forget));
         if coordinator == cx.me {
             attempt.list_committed(&mut self.to_forget);
-        } else if cx.is_removed(coordinator) && cx.control.allows(Feature::Fences) {
+        } else if cx.is_removed(coordinator) {
             attempt.list_committed(&mut self.to_fence);
         }
     }

@@ -11,9 +11,8 @@ const ABSENT: ShardReply = ShardReply::Absent { floor: 1 };
 
 /// The first shard prepares, and the vote of the second is lost. Then both answer once more, the
 /// second one first. Returns the number of retries and the client's outcome.
-fn after_lost_vote(level: u32, first: ShardReply, second: ShardReply) -> (u64, Option<Outcome>) {
-    let mut cx = Context { slots: SlotMap::even(2).into(), ..context() };
-    cx.control.format_level = level;
+fn after_lost_vote(first: ShardReply, second: ShardReply) -> (u64, Option<Outcome>) {
+    let cx = Context { slots: SlotMap::even(2).into(), ..context() };
     let mut turn = Turn::default();
     let mut coordinator = Coordinator::new(1, &cx.config.memory);
     let put = |key| Operation::Write(Mutation::put(Key::new(key).expect("a key"), ""));
@@ -38,19 +37,18 @@ fn after_lost_vote(level: u32, first: ShardReply, second: ShardReply) -> (u64, O
 
 #[test]
 fn transaction_that_all_shards_have_aborted_is_repeated() {
-    assert_eq!(after_lost_vote(2, ABSENT, ABSENT), (1, None));
+    assert_eq!(after_lost_vote(ABSENT, ABSENT), (1, None));
 }
 
 #[test]
 fn transaction_that_may_have_committed_is_not_repeated() {
     let committed = ShardReply::Committed { succeeded: true };
-    for (case, level, first, second) in [
-        ("removal", 2, ABSENT, ShardReply::Fenced),
-        ("removal without fences", 1, ABSENT, ABSENT),
-        ("recovery", 2, committed, ABSENT),
-        ("removal by a recovery", 2, ShardReply::Fenced, ABSENT),
+    for (case, first, second) in [
+        ("removal", ABSENT, ShardReply::Fenced),
+        ("recovery", committed, ABSENT),
+        ("removal by a recovery", ShardReply::Fenced, ABSENT),
     ] {
-        assert_eq!(after_lost_vote(level, first, second), (0, Some(Outcome::Unknown)), "{case}");
+        assert_eq!(after_lost_vote(first, second), (0, Some(Outcome::Unknown)), "{case}");
     }
 }
 

@@ -13,7 +13,7 @@ impl Node {
         self.known_ends.handle_link_up(peer);
         self.send_log_ends(peer);
         let Node { cx, turn, router, shards, .. } = self;
-        let greeting = cx.peers.greet(peer, &cx.control, cx.now);
+        let greeting = cx.peers.greet(peer, cx.now);
         router.handle_link_up();
         shards.handle_link_up(peer);
         turn.notify(Notice::info("the link is up").of_peer(cx.control.name_of(peer)));

@@ -108,7 +108,6 @@ impl Node {
                 cx.peers.handle_monotonic_clock(from, asked, clock, now)
             }
             PeerMessage::Degraded { reason } => cx.peers.handle_degraded(from, reason, now),
-            PeerMessage::Clock { wall } => cx.peers.time.handle_clock(from, wall, cx.now),
             PeerMessage::Heartbeat(mut heartbeat) => {
                 planted_bug!(cx, HeardPeerTrusted, heartbeat.hears_receiver = true);
                 cx.peers.time.handle_clock(from, heartbeat.wall, cx.now);
@@ -116,16 +115,12 @@ impl Node {
                     turn.send(from, answer);
                 }
             }
-            PeerMessage::Probe { wall } => {
-                cx.peers.time.handle_clock(from, wall, cx.now);
-                turn.send(from, PeerMessage::Clock { wall: cx.now.wall });
-            }
             PeerMessage::ClusterTime { report_at, clocks } => {
                 let answer = Relayed { leader: from, clocks, asked: report_at, received: now };
                 cx.peers.time.handle_cluster_time(answer, &cx.config);
             }
             PeerMessage::Unreachable(nodes) => {
-                cx.peers.handle_unreachable(nodes, &cx.control, &mut turn.effects, cx.now)
+                cx.peers.handle_unreachable(nodes, &mut turn.effects, cx.now)
             }
         }
     }

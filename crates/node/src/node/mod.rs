@@ -180,7 +180,7 @@ impl Node {
             self.cx.peers.handle_pause(now.instant);
         }
         if self.cx.peers.time.look_for_leap(self.cx.now, now) {
-            self.cx.peers.ask_for_clocks(&self.cx.control, &mut self.turn.effects, now);
+            self.cx.peers.ask_for_clocks(&mut self.turn.effects, now);
         }
         self.cx.now = now;
     }

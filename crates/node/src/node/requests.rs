@@ -23,7 +23,7 @@ pub(super) struct HeldRequest {
 }
 
 impl Node {
-    pub(super) fn handle_request(&mut self, waiter: Waiter, mut request: Request) {
+    pub(super) fn handle_request(&mut self, waiter: Waiter, request: Request) {
         let Node { cx, turn, router, shards, cluster, .. } = self;
         turn.stats.requests += request.count() as u64;
         if waiter.terms.was_held_up {
@@ -36,21 +36,11 @@ impl Node {
                 "this node is shutting down: try another one",
             );
         }
-        if !cx.control.allows(Feature::Spaces) {
-            request.drop_string_conditions();
-        }
-        let needs_calls = || request.is_for_executors() || !waiter.terms.is_empty();
-        if (!cx.control.allows(Feature::Calls) && needs_calls())
-            || (!cx.control.allows(Feature::Spaces) && request.has_spaces_or_types())
-        {
-            let detail = Feature::Calls.refusal("this command");
-            return turn.refuse(waiter.to, FailureReason::Forbidden, detail);
-        }
         if let Request::Admin(AdminRequest { action, .. }) = &request
-            && let Some(feature) = feature_of(action)
-            && !cx.control.allows(feature)
+            && matches!(action, AdminAction::CreateCountedJoinToken { .. })
+            && !cx.control.allows(Feature::CountedJoinTokens)
         {
-            let detail = feature.refusal("this setting");
+            let detail = Feature::CountedJoinTokens.refusal("this setting");
             return turn.refuse(waiter.to, FailureReason::Forbidden, detail);
         }
         if let Request::Join(join) = &request {
@@ -180,30 +170,4 @@ fn for_new_owner(request: Request, terms: &mut PackedTerms) -> Option<Request> {
     // handles busy ones.
     *terms = Terms { relief: terms.relief, ..Terms::default() }.into();
     Some(commit)
-}
-
-/// The feature without which other nodes cannot decode the action.
-fn feature_of(action: &AdminAction) -> Option<Feature> {
-    match action {
-        AdminAction::AvoidSlowNodes { .. } => Some(Feature::Verdicts),
-        AdminAction::CreateUser { rights, .. } | AdminAction::UpdateUser { rights, .. }
-            if rights.is_beyond_quota =>
-        {
-            Some(Feature::BeyondQuotas)
-        }
-        AdminAction::SetLimit { .. } | AdminAction::UpdateUser { .. } => {
-            Some(Feature::DatabaseSettings)
-        }
-        AdminAction::CreateUser { rights, .. } if rights.is_confined() => {
-            Some(Feature::DatabaseSettings)
-        }
-        AdminAction::CreateCountedJoinToken { .. } => Some(Feature::CountedJoinTokens),
-        AdminAction::SetReplicas { .. } => Some(Feature::ReplicaSetting),
-        AdminAction::SetShards { .. } => Some(Feature::ShardSetting),
-        AdminAction::PreferLeaders { .. } => Some(Feature::LeaderPreference),
-        AdminAction::NoteArchive(_) | AdminAction::ForgetArchive { .. } => {
-            Some(Feature::NamedArchives)
-        }
-        _ => None,
-    }
 }

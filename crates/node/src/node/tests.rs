@@ -8,6 +8,7 @@ use crate::turn::{FollowUp, LocalRequest};
 use flotilla_control::JoinToken;
 use flotilla_protocol::access::TokenHash;
 use flotilla_protocol::admin::{AdminAction, AdminRequest};
+use flotilla_protocol::heartbeat::Heartbeat;
 use flotilla_protocol::message::{DegradedReason, Forward};
 use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
 use flotilla_protocol::scan::{PageFill, ScanRequest};
@@ -181,38 +182,6 @@ fn acknowledged_write_is_read() {
     assert_matches!(written, Reply::Written(MutationResult::Put { created: true, .. }));
     let read = alone.ask(get());
     assert_matches!(&read, Reply::Value { value, .. } if value == "v");
-}
-
-#[test]
-fn spaces_and_types_wait_for_the_end_of_the_upgrade() {
-    let mut alone = Alone::start();
-    let plain = Key::new("k").expect("short");
-    let space = Space::database(1).expect("below 16");
-    let key = Key::in_space(space, "k").expect("short");
-    let counts = ShardRead::Counts(alone.node.cx.slots.find(key.slot()).1);
-    let requests = [
-        Request::Get { key: key.clone() },
-        Request::ReadShard(alone.node.cx.group_of(&key), counts.into()),
-        Request::Write(Mutation::put(key, "v")),
-        Request::Write(Mutation::edit(plain.clone(), Edit::Detach)),
-    ];
-    for level in [2, 1] {
-        alone.node.cx.control.format_level = level;
-        for request in requests.clone() {
-            match alone.ask(request) {
-                Reply::Failed(failure) => {
-                    assert!(level == 1 && failure.detail.contains("finish-upgrade"), "{failure:?}")
-                }
-                reply => assert_eq!(level, 2, "{reply:?}"),
-            }
-        }
-    }
-    // A retry is recognized only if both entries have the same bytes.
-    let put = Mutation { request_id: Some(RequestId(1)), ..Mutation::put(plain, "v") };
-    let conditional = Mutation { condition: Condition::ALWAYS.and_string(), ..put.clone() };
-    let first = alone.ask(Request::Write(conditional));
-    assert_matches!(first, Reply::Written(MutationResult::Put { .. }));
-    assert_eq!(alone.ask(Request::Write(put)), first);
 }
 
 /// Other nodes may have another version or a fault.
@@ -403,7 +372,7 @@ fn join_token_expires_although_the_own_clock_is_slow() {
             node.handle(
                 Event::Messages {
                     from,
-                    messages: vec![PeerMessage::Clock { wall: Timestamp(wall) }],
+                    messages: vec![PeerMessage::Heartbeat(Heartbeat { wall: Timestamp(wall), ..Heartbeat::default() })],
                 },
                 at(0),
             );

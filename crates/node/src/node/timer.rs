@@ -6,7 +6,6 @@ use crate::turn::effect::StoreJob;
 use flotilla_protocol::message::PeerMessage;
 use flotilla_protocol::report::Report;
 use flotilla_protocol::request::Reply;
-use flotilla_types::Feature;
 use flotilla_types::failure_detection::{PAUSE_MIN, REPORT_INTERVAL};
 use std::time::Duration;
 
@@ -23,9 +22,7 @@ impl Node {
         // missed ticks are dropped.
         let ticks_late = now.saturating_since(self.next_tick).as_nanos() / TICK.as_nanos();
         let missed = ticks_late.min(self.idle_ticks.into()) as u32;
-        if self.cx.control.allows(Feature::LoopDelays) {
-            self.cx.peers.note_loop_delay(now - (self.next_tick + TICK * missed));
-        }
+        self.cx.peers.note_loop_delay(now - (self.next_tick + TICK * missed));
         self.next_tick = (self.next_tick + TICK * (missed + 1)).max(now + TICK / 2);
         self.watch_own_health();
         if std::mem::take(&mut self.report_is_due) {
@@ -80,10 +77,10 @@ impl Node {
         if shards.is_heartbeat_tick(cx) {
             let partners =
                 if leads { Partners::All } else { Partners::Only(shards.member_nodes()) };
-            cx.peers.send_heartbeats(&partners, router.awaited(), &cx.control, effects, cx.now);
+            cx.peers.send_heartbeats(&partners, router.awaited(), effects, cx.now);
         }
         if leads {
-            cx.peers.announce_unreachable(&cx.control, effects, cx.now.instant);
+            cx.peers.announce_unreachable(effects, cx.now.instant);
         }
     }
 
@@ -115,7 +112,7 @@ impl Node {
         shards.measure_load(cx);
         shards.note_free_bytes(figures.disk_free_bytes);
         let sentinel =
-            self.sentinel.clone().filter(|_| cx.control.allows(Feature::SentinelAddresses));
+            self.sentinel.clone();
         let mut report = Report { figures: figures.clone(), sentinel, ..shards.report(cx) };
         report.shutting_down |= !self.has_clients && cx.control.awaits_removal(cx.me);
         let encoded = report.encode();

@@ -5,7 +5,6 @@ use super::Peers;
 use super::round_trips::RoundTrips;
 use crate::turn::event::Now;
 use bytes::Bytes;
-use flotilla_control::ControlState;
 use flotilla_protocol::heartbeat::{Echo, Heartbeat};
 use flotilla_protocol::message::PeerMessage;
 use flotilla_protocol::probes::Micros;
@@ -36,12 +35,9 @@ impl Echoes {
 
 impl Peers {
     /// A link is up. Returns its first heartbeat.
-    pub(crate) fn greet(&mut self, peer: NodeId, control: &ControlState, now: Now) -> PeerMessage {
+    pub(crate) fn greet(&mut self, peer: NodeId, now: Now) -> PeerMessage {
         let missed_since = self.unreachable_since(peer, now.instant);
         self.handle_link_up(peer, now.instant);
-        if !control.allows(Feature::Echoes) {
-            return PeerMessage::Clock { wall: now.wall };
-        }
         let contact = self.members.get_mut(&peer).expect("it was just heard");
         contact.echoes.unanswered_since = missed_since;
         let padding = Bytes::from_static(PADDING);
@@ -52,16 +48,9 @@ impl Peers {
         &mut self,
         peer: NodeId,
         needs_reply: bool,
-        control: &ControlState,
         now: Now,
     ) -> PeerMessage {
-        if control.allows(Feature::Echoes) {
-            PeerMessage::Heartbeat(Heartbeat { needs_reply, ..self.echo(peer, now) })
-        } else if needs_reply {
-            PeerMessage::Probe { wall: now.wall }
-        } else {
-            PeerMessage::Clock { wall: now.wall }
-        }
+        PeerMessage::Heartbeat(Heartbeat { needs_reply, ..self.echo(peer, now) })
     }
 
     fn echo(&mut self, peer: NodeId, now: Now) -> Heartbeat {
@@ -112,7 +101,7 @@ impl Peers {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fixtures::{at, control};
+    use crate::fixtures::at;
 
     const IDS: [NodeId; 2] = [NodeId(1), NodeId(2)];
 
@@ -130,9 +119,9 @@ mod tests {
     #[test]
     fn link_counts_from_its_first_echo_until_nothing_arrives() {
         let [mut one, mut two] = IDS.map(|id| Peers::new(id, at(0).instant));
-        let greeting = one.greet(IDS[1], &control(), at(5));
+        let greeting = one.greet(IDS[1], at(5));
         assert!(greeting.encoded_bytes_about() > 9_000, "it must not fit into one packet");
-        receive(&mut one, IDS[1], two.greet(IDS[0], &control(), at(5)), 5);
+        receive(&mut one, IDS[1], two.greet(IDS[0], at(5)), 5);
         assert_eq!(one.unreachable_since(IDS[1], at(5).instant), Some(at(0).instant));
 
         receive(&mut one, IDS[1], receive(&mut two, IDS[0], greeting, 5).unwrap(), 5);
@@ -144,7 +133,7 @@ mod tests {
             receive(
                 &mut one,
                 IDS[1],
-                two.heartbeat(IDS[0], false, &control(), at(seconds)),
+                two.heartbeat(IDS[0], false, at(seconds)),
                 seconds,
             );
             assert_eq!(one.unreachable_since(IDS[1], at(seconds).instant), since);

@@ -15,7 +15,6 @@
 use super::Peers;
 use crate::turn::effect::Effects;
 use crate::turn::event::Now;
-use flotilla_control::ControlState;
 use flotilla_protocol::message::PeerMessage;
 use flotilla_types::failure_detection::{PROBE_AFTER, SILENCE_MAX};
 use flotilla_types::{Feature, IdSet, Instant, NodeId};
@@ -76,12 +75,8 @@ impl Peers {
     pub(crate) fn cluster_time(
         &self,
         report_at: Instant,
-        control: &ControlState,
         now: Now,
     ) -> Option<PeerMessage> {
-        if !control.allows(Feature::Partners) {
-            return None;
-        }
         let clocks = self.time.summary(now)?;
         Some(PeerMessage::ClusterTime { report_at, clocks })
     }
@@ -91,13 +86,9 @@ impl Peers {
         &mut self,
         partners: &Partners,
         awaited: impl Iterator<Item = NodeId>,
-        control: &ControlState,
         effects: &mut Effects,
         now: Now,
     ) {
-        if !control.allows(Feature::Partners) {
-            return self.send_to_all(&PeerMessage::Clock { wall: now.wall }, effects);
-        }
         let leader = self.time.relayed_by(now.instant);
         let (partners, others): (Vec<_>, Vec<_>) =
             self.linked().into_iter().partition(|peer| match partners {
@@ -106,7 +97,7 @@ impl Peers {
             });
         for peer in partners {
             let needs_reply = self.monitor(peer, now);
-            effects.messages.push((peer, self.heartbeat(peer, needs_reply, control, now)));
+            effects.messages.push((peer, self.heartbeat(peer, needs_reply, now)));
         }
         if others.is_empty() {
             return;
@@ -125,7 +116,7 @@ impl Peers {
             if !is_monitored {
                 contact.stop_monitoring();
             } else if self.monitor(peer, now) {
-                effects.messages.push((peer, self.heartbeat(peer, true, control, now)));
+                effects.messages.push((peer, self.heartbeat(peer, true, now)));
             }
         }
     }
@@ -134,16 +125,11 @@ impl Peers {
     #[cold]
     pub(crate) fn ask_for_clocks(
         &mut self,
-        control: &ControlState,
         effects: &mut Effects,
         now: Now,
     ) {
-        // Earlier levels have no such question, and send their clocks to all peers anyway.
-        if !control.allows(Feature::Partners) {
-            return;
-        }
         for peer in self.linked() {
-            effects.messages.push((peer, self.heartbeat(peer, true, control, now)));
+            effects.messages.push((peer, self.heartbeat(peer, true, now)));
         }
     }
 
@@ -161,13 +147,9 @@ impl Peers {
     /// this with each tick, so that all nodes notice a failure when its partners do.
     pub(crate) fn announce_unreachable(
         &mut self,
-        control: &ControlState,
         effects: &mut Effects,
         now: Instant,
     ) {
-        if !control.allows(Feature::Partners) {
-            return;
-        }
         let is_silent = |node: &NodeId| self.unreachable_for(*node, now) >= Some(SILENCE_MAX);
         let silent: IdSet<NodeId> = self.members.keys().copied().filter(is_silent).collect();
         let has_grown = !silent.is_subset(&self.heartbeats.listed);
@@ -184,7 +166,6 @@ impl Peers {
     pub(crate) fn handle_unreachable(
         &mut self,
         nodes: Vec<NodeId>,
-        control: &ControlState,
         effects: &mut Effects,
         now: Now,
     ) {
@@ -192,7 +173,7 @@ impl Peers {
             let Some(contact) = self.members.get_mut(node) else { continue };
             contact.monitor_from(now.instant.saturating_sub(SILENCE_MAX));
             if self.is_linked(*node) && self.monitor(*node, now) {
-                effects.messages.push((*node, self.heartbeat(*node, true, control, now)));
+                effects.messages.push((*node, self.heartbeat(*node, true, now)));
             }
         }
         self.heartbeats.listed = nodes.into_iter().collect();

@@ -40,7 +40,7 @@ impl Peers {
         self.probes.summary
     }
 
-    /// The shortest recent round trip to a peer. Zero without `Feature::Echoes`.
+    /// The shortest recent round trip to a peer.
     pub(crate) fn latency_of(&self, peer: NodeId) -> Duration {
         let latency = self.members.get(&peer).map(|peer| peer.echoes.round_trips.latency());
         latency.unwrap_or_default().min(LATENCY_MAX)

@@ -192,8 +192,7 @@ impl Peers {
         self.fault_seen_at
     }
 
-    /// Whether most links deliver seconds late, so that this node has old news. Needs
-    /// `Feature::Echoes`.
+    /// Whether most links deliver seconds late, so that this node has old news.
     pub(crate) fn has_late_links(&self, now: Instant) -> bool {
         let monitored = || self.members.iter().filter(|(_, peer)| peer.monitored_since.is_some());
         let linked = || monitored().filter(|(node, _)| self.is_linked(**node));

@@ -1,7 +1,6 @@
 //! Asks who leads a group, if neither a replica here nor the answers to clients show that.
 //!
-//! An inquiry is a read that any leader answers at once from its memory: that of a cursor, which
-//! needs `Feature::LongCalls`.
+//! An inquiry is a read that any leader answers at once from its memory: that of a cursor.
 
 use super::leaders::any_relay;
 use super::{Forwarded, Hop, Local, Router};
@@ -37,7 +36,7 @@ impl Router {
 
     pub(super) fn inquire(&mut self, local: Local, cx: &Context, turn: &mut Turn) {
         let now = cx.now.instant;
-        if now < self.inquiries.next_at || !cx.control.allows(Feature::LongCalls) {
+        if now < self.inquiries.next_at {
             return;
         }
         self.inquiries.next_at = now + INTERVAL;

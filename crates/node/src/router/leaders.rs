@@ -156,8 +156,7 @@ impl Router {
             next_try;
     }
 
-    /// `from` has answered a request. If it has relayed that, it names the `leader`, unless it has
-    /// release 0.4.
+    /// `from` has answered a request. If it has relayed that, it names the `leader`.
     pub(super) fn note_answer(
         &mut self,
         group: GroupId,
@@ -168,9 +167,8 @@ impl Router {
     ) {
         let direct = leader.filter(|node| cx.is_reachable(*node));
         self.hints.insert(group, direct.unwrap_or(from));
-        let is_leader = leader.is_none() && cx.control.allows(Feature::Echoes);
         let is_expected = || local.replica_of(group).is_none_or(|own| own.leader == Some(from));
-        if direct.is_some() || (is_leader && is_expected()) {
+        if direct.is_some() || (leader.is_none() && is_expected()) {
             self.cut_off.remove(&group);
         } else if leader.is_some() || self.cut_off.contains_key(&group) {
             self.cut_off.insert(group, CutOff { has_relay: true, next_try: cx.now.instant });

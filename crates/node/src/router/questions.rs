@@ -41,7 +41,7 @@ impl Questions {
         let number = turn.next_number();
         let mut open = Open { waiter, awaited: [cx.me].into(), answers: Answers::default() };
         for (node, _) in cx.control.members().filter(|(node, _)| *node != cx.me) {
-            if cx.control.allows(Feature::Calls) && cx.is_reachable(node) {
+            if cx.is_reachable(node) {
                 open.awaited.insert(node);
                 turn.send(node, PeerMessage::Ask { number, question: question.clone() });
             } else {

@@ -266,7 +266,6 @@ impl Router {
                 by_node.entry(cx.me).or_default().push(group);
             } else if let Some(hop) = self.next_hop(group, None, local, cx)
                 && hop.is_relay
-                && cx.control.allows(Feature::RelayedScans)
             {
                 self.scans.ask(number, hop, vec![group], cx, turn);
             } else if let Some(leader) = self.reachable_leader_of(group, local, cx) {

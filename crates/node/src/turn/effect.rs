@@ -158,12 +158,8 @@ impl LogJob {
     /// # Errors
     /// As [`RaftLog::append`].
     pub fn append_to(&self, log: &mut RaftLog<impl Disk>) -> Result<(), LogError> {
-        if Feature::SectorChecksums.is_allowed_at(self.format_level) {
-            log.enable_sector_checksums()?;
-        }
-        if Feature::ContinuedSegments.is_allowed_at(self.format_level) {
-            log.enable_continuation_marks();
-        }
+        log.enable_sector_checksums()?;
+        log.enable_continuation_marks();
         log.append(&self.batch)
     }
 }

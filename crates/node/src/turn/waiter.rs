@@ -95,8 +95,7 @@ impl Waiter {
             return None;
         }
         // Only the client's own node knows whether it still waits.
-        let sender_decides = self.is_of_peer() && cx.control.allows(Feature::Departures);
-        Some(if sender_decides { Failure::arrived_late() } else { Failure::client_left() })
+        Some(if self.is_of_peer() { Failure::arrived_late() } else { Failure::client_left() })
     }
 
     /// The executor begins no commit for this call of another node, and repeats none.
@@ -112,7 +111,6 @@ impl Waiter {
         planted_bug!(cx, WorkOutlivesSender, return false);
         self.ticket.is_some()
             && cx.peers.was_lost_since(node, self.began, self.late_arrivals, cx.now.instant)
-            && cx.control.allows(Feature::Departures)
     }
 
     /// The request needs a shard without a leader or a quorum. A planned change of the leader is

@@ -4,7 +4,7 @@ use super::control;
 use bytes::Bytes;
 use flotilla_control::ControlState;
 use flotilla_node::boot::Identity;
-use flotilla_state_machine::apply::converted;
+use flotilla_state_machine::apply::earlier;
 use flotilla_state_machine::{GENESIS_START, Mutations, ReplicaState};
 use flotilla_storage::disk::FileDisk;
 use flotilla_storage::log::{
@@ -81,7 +81,7 @@ fn first_state(
     let voter = voters.iter().find(|voter| voter.replica == key.replica)?;
     Some(ReplicaState {
         applied: GENESIS_START,
-        hash: converted::DIGEST_PAUSED,
+        hash: earlier::DIGEST_PAUSED,
         control: (key.group == GroupId::CONTROL).then(|| Arc::new(genesis.clone())),
         ..ReplicaState::new(Membership::of_voters([*voter]))
     })
@@ -92,16 +92,16 @@ fn convert_entry(group: GroupId, entry: &Entry) -> Result<Bytes, DecodeError> {
     if entry.kind == EntryKind::Membership {
         return Ok(decode_membership_change(data)?.encode());
     }
-    if !converted::has_content(entry) {
+    if !earlier::has_content(entry) {
         return Ok(Bytes::copy_from_slice(&data));
     }
     if group == GroupId::CONTROL {
-        return Ok(converted::mark(&control::decode_command(data)?.encode()));
+        return Ok(earlier::mark(&control::decode_command(data)?.encode()));
     }
     // Mutations keep their encoding. An unknown one must fail the conversion, not the node.
     let mut mutations = Mutations::decode(data)?;
     while mutations.next_item()?.is_some() {}
-    Ok(converted::mark(&entry.data))
+    Ok(earlier::mark(&entry.data))
 }
 
 fn decode_membership_change(bytes: Bytes) -> Result<MembershipChange, DecodeError> {

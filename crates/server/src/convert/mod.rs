@@ -150,8 +150,7 @@ impl Conversion {
     }
 
     fn write_store(&self, directory: &Path, progress: &dyn Fn(String)) -> Result<(), ConvertError> {
-        let compression = Compression::of_format_level(CONVERTED_FORMAT);
-        let options = EngineOptions { compression, ..EngineOptions::default() };
+        let options = EngineOptions { compression: Compression::Lz4, ..EngineOptions::default() };
         let store = EngineStore::open(directory, options)?;
         let mut count = self.counter("copying rows", progress);
         let mut failure = None;

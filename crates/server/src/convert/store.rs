@@ -6,7 +6,7 @@ use bytes::Bytes;
 use flotilla_control::{ControlState, RowKey};
 use flotilla_node::StoredStates;
 use flotilla_state_machine::ReplicaState;
-use flotilla_state_machine::apply::converted;
+use flotilla_state_machine::apply::earlier;
 use flotilla_storage::store::layout::{self, GENERATION_PREFIX_BYTES, RowKind, RowPrefix};
 use flotilla_storage::store::{ClosedStore, StoreError};
 use flotilla_types::wire::{DecodeError, Reader};
@@ -100,7 +100,7 @@ fn decode_state(bytes: Bytes) -> Result<ReplicaState, DecodeError> {
     state.version = Version(reader.u64("version")?);
     state.clock = Timestamp(reader.u64("clock")?);
     reader.value::<[u64; 3]>("digests")?;
-    state.hash = converted::DIGEST_PAUSED;
+    state.hash = earlier::DIGEST_PAUSED;
     state.keys = reader.u64("keys")?;
     state.bytes = reader.u64("bytes")?;
     state.membership = Membership::decode(&mut reader)?;

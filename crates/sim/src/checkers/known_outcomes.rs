@@ -14,9 +14,6 @@ pub(crate) struct AwaitedWrite {
     expires: Instant,
     /// The shards that existed when it began.
     groups: Vec<GroupId>,
-    /// Below level 4, the results of a transaction count together. No simulated client has a call
-    /// whose only command writes, and reads a long value that it does not replace.
-    may_lose_reply: bool,
 }
 
 impl World {
@@ -24,11 +21,9 @@ impl World {
         let Event::Request { reply_id, request, expires, .. } = event else { return };
         let Some(running) = self.hosts[host].running() else { return };
         let control = running.node.control();
-        if is_covered(request) && control.allows(Feature::Sessions) {
+        if is_covered(request) {
             let groups = control.groups.keys().copied().collect();
-            let may_lose_reply = !control.allows(Feature::PartialResults)
-                && request.transaction().is_some_and(|transaction| transaction.has_gets());
-            let write = AwaitedWrite { expires: *expires, groups, may_lose_reply };
+            let write = AwaitedWrite { expires: *expires, groups };
             self.awaited_writes.insert(reply_id.0, write);
         }
     }
@@ -60,7 +55,6 @@ impl World {
             || has_gone_back
             || write.groups.iter().any(|group| control.is_dropped(*group));
         let is_excused = match failure.cause() {
-            Some(Cause::ReplyNotKept) => write.may_lose_reply,
             Some(Cause::ResultForgotten | Cause::VotesLost) => may_forget,
             _ => false,
         };

@@ -25,7 +25,7 @@ pub enum Growth {
 
 /// Returns whether the seed is one of them, and then changes its scenario.
 pub(crate) fn adapt(seed: u64, scenario: &mut Scenario) -> bool {
-    // These seeds have the latest format level. The incidents of `unsure` need fixed members.
+    // The incidents of `unsure` need fixed members.
     if scenario.plant.is_some() || !seed.is_multiple_of(3) || scenario.family == Family::Unsure {
         return false;
     }

@@ -84,11 +84,7 @@ impl World {
                     .filter(move |(_, view)| view.group == group)
                     .map(|(_, view)| view.membership)
             };
-            // Without the check, a source may release while it adds its second voter.
-            let is_checked = Feature::CheckedReleases.is_allowed_at(self.scenario.formats.max);
-            let is_redundant = |members: Membership| {
-                members.voters.len() > 1 && (is_checked || members.outgoing.len() != 1)
-            };
+            let is_redundant = |members: Membership| members.voters.len() > 1;
             // Replicas may lag, and the shards of a small cluster may be growing.
             if memberships(departure.target.group()).map(|members| members.voters.len()).max()
                 == Some(1)

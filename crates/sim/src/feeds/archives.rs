@@ -62,7 +62,6 @@ struct Writer {
 pub(super) fn is_in(scenario: &Scenario) -> bool {
     use PlantedFault::{LoadsPastPoint, PointBeforeChanges};
     scenario.family.has_feeds()
-        && Feature::Archives.is_allowed_at(scenario.formats.max)
         && matches!(scenario.plant, None | Some(LoadsPastPoint | PointBeforeChanges))
 }
 
@@ -142,8 +141,8 @@ impl Writer {
         let mut last_base = None;
         let needed = NeededFiles::default();
         loop {
-            // As if an upgrade ended at any time.
-            if self.port.allows(Feature::NamedArchives) && self.port.below(4) > 0 {
+            // Archives of earlier releases have unpacked files.
+            if self.port.below(4) > 0 {
                 log.pack(&self.bucket.archive.0);
             }
             let (header, id) = self.write_file(&mut backup, &mut log).await?;

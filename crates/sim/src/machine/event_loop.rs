@@ -304,17 +304,9 @@ impl World {
         let mut larges: Vec<(Pipe, Option<GroupId>, Bytes)> = Vec::new();
         for (node, message) in messages {
             self.watch_message(&message);
-            let feature = match message {
-                PeerMessage::LogEnds(_) | PeerMessage::StandingAsk(_) => {
-                    Some(Feature::UnsureReplicas)
-                }
-                PeerMessage::Heartbeat(_) => Some(Feature::Echoes),
-                PeerMessage::RelayedScan(_) => Some(Feature::RelayedScans),
-                PeerMessage::NeededEntries(_) => Some(Feature::NeededEntries),
-                PeerMessage::SnapshotChunk { size: Some(_), .. } => Some(Feature::SizedCopies),
-                _ => None,
-            };
-            if feature.is_some_and(|feature| !feature.is_allowed_at(self.scenario.formats.max)) {
+            if matches!(message, PeerMessage::Left(_))
+                && !Feature::WaitedDepartures.is_allowed_at(self.scenario.formats.max)
+            {
                 self.fail("messages", format!("the format level does not allow {message:?}"));
             }
             let Some(to) = (0..self.hosts.len())

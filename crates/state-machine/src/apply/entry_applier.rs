@@ -5,7 +5,7 @@ use super::idempotency::{Recorded, fingerprint};
 use super::indexes::Written;
 use super::overlay::Overlay;
 use super::row_reader::RowReader;
-use super::{Applier, EntryError, LoadedReplica, StateMachineFaults, StopReason, converted};
+use super::{Applier, EntryError, LoadedReplica, StateMachineFaults, StopReason, earlier};
 use crate::format::entry::{Item, Mutations};
 use crate::format::rows::RowWriter;
 use crate::transaction::open::TransactionChange;
@@ -67,12 +67,12 @@ impl<S: StateStore> EntryApplier<'_, S> {
         data: Bytes,
     ) -> Result<(ControlAnswer, Option<ControlChange>), EntryError> {
         let stop = |source| EntryError::Stop(StopReason::UnknownEntry { index, source });
-        let mut command = ControlCommand::decode(converted::content(&data)).map_err(stop)?;
+        let mut command = ControlCommand::decode(earlier::content(&data)).map_err(stop)?;
         let Some(control) = &mut self.loaded.state.control else {
             return Err(EntryError::Stop(StopReason::NoControlState(index)));
         };
-        if converted::is_marked(&data) {
-            command = converted::equivalent(command, control);
+        if earlier::is_marked(&data) {
+            command = earlier::equivalent(command, control);
         }
         let applied = Arc::make_mut(control).apply(&command);
         let control = Arc::clone(control);
@@ -97,12 +97,13 @@ impl<S: StateStore> EntryApplier<'_, S> {
         self.loaded.advance_clock(mutations.clock());
         self.loaded.limit_factor = mutations.limit_factor();
         self.loaded.removals.set_limit_factor(mutations.limit_factor());
-        self.writer.digests_page_checksums = mutations.digests_page_checksums();
+        let rules = mutations.rules();
+        self.writer.digests_page_checksums = rules.digests_page_checksums;
         self.sweep_records();
-        if mutations.notes_removals() {
+        if rules.notes_removals {
             self.loaded.removals.enable(self.loaded.state.version);
         }
-        if mutations.begins_tally() {
+        if rules.begins_tally {
             self.loaded.state.begin_tally();
         }
         let mut answers = Vec::new();

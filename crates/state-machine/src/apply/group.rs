@@ -1,7 +1,7 @@
 //! Applies the entries of one replica. Each entry takes effect completely or not at all.
 
 use super::entry_applier::EntryApplier;
-use super::{Applier, ApplyError, EntryError, GroupApplied, GroupApply, StopReason, converted};
+use super::{Applier, ApplyError, EntryError, GroupApplied, GroupApply, StopReason, earlier};
 use crate::format::state::DIGEST_EVERY;
 use crate::maintenance::scrub;
 use flotilla_protocol::watch::{Mark, Position};
@@ -76,7 +76,7 @@ impl<S: StateStore> EntryApplier<'_, S> {
         let entry_bytes = entry.data.len() as u64;
         let written_before = *self.written_bytes;
         let counters_before = self.loaded.counters();
-        let keeps_digest_paused = converted::keeps_digest_paused(self.loaded.state.hash, &entry);
+        let keeps_digest_paused = earlier::keeps_digest_paused(self.loaded.state.hash, &entry);
         self.loaded.state.hash = chain_entry(self.loaded.state.hash, index, term);
         self.writer.digests_page_checksums = false;
         match self.apply_content(entry, group, result) {
@@ -93,7 +93,7 @@ impl<S: StateStore> EntryApplier<'_, S> {
         assert!(state.clock >= counters_before.clock, "entry {index} sets the clock back");
         assert!(state.version >= counters_before.version, "entry {index} reuses versions");
         if keeps_digest_paused {
-            state.hash = converted::DIGEST_PAUSED;
+            state.hash = earlier::DIGEST_PAUSED;
         }
         state.applied = (index, term);
         self.effort.entries += 1;
@@ -130,7 +130,7 @@ impl<S: StateStore> EntryApplier<'_, S> {
                     result.control_answers.push((index, term, answer));
                 }
             }
-            EntryKind::Normal if converted::is_marked(&data) => {
+            EntryKind::Normal if earlier::is_marked(&data) => {
                 self.apply_converted_mutations(index, &data)?;
             }
             EntryKind::Normal => {

@@ -3,7 +3,7 @@
 //! The list is only a hint. It may lack rows or have extra ones, and no result depends on it.
 //! Entries are decoded only when the list is read, so it costs almost nothing on a warm node.
 
-use super::converted;
+use super::earlier;
 use super::row_reader::RowFate;
 use crate::format::entry::{Item, Mutations};
 use crate::transaction::direct::needs_draft;
@@ -39,7 +39,7 @@ impl Lookahead {
     }
 
     pub(super) fn add_entry(&mut self, row_prefix: RowPrefix, data: &Bytes) {
-        self.sources.push_back((row_prefix, Source::Entry(converted::content(data))));
+        self.sources.push_back((row_prefix, Source::Entry(earlier::content(data))));
     }
 
     pub(super) fn add_read(&mut self, row_prefix: RowPrefix, read: &Arc<ShardRead>) {

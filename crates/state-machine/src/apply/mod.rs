@@ -12,7 +12,7 @@
 //! - A store error stops the applier, because its memory is ahead of the store ([`ApplyError`]).
 
 pub mod changes;
-pub mod converted;
+pub mod earlier;
 mod databases;
 pub(super) mod effort;
 pub(super) mod entry_applier;

@@ -4,6 +4,7 @@
 //! A replica stops at an unknown mutation. If it skipped the mutation, it would differ from the
 //! others.
 
+use crate::apply::earlier::Rules;
 use bytes::{Bytes, BytesMut};
 use flotilla_protocol::put_batch::Puts;
 use flotilla_protocol::transaction::ShardWrite;
@@ -17,16 +18,10 @@ pub const ENTRY_BYTES_MAX: usize = 16 << 20;
 
 /// The buffer of a longer entry is not kept for the next one.
 const REUSED_BYTES_MAX: usize = 256 << 10;
-const FORMAT: u8 = 1;
-/// From the first such entry on, the shard notes its removals.
-const FORMAT_WITH_REMOVALS: u8 = 2;
-/// The same, sessions keep partial results, and the shard has a tally.
-const FORMAT_WITH_PARTIAL_RESULTS: u8 = 3;
-/// The same, and a [`LimitFactor`] above one follows the header.
-const FORMAT_WITH_LIMIT_FACTOR: u8 = 4;
-/// The same with any factor, and the digest covers only the key and the checksum of a page.
-const FORMAT_WITH_PAGE_CHECKSUMS: u8 = 5;
-const HEADER_BYTES: usize = 9;
+/// [`Rules::of`] knows the earlier ones.
+pub(crate) const FORMAT: u8 = 5;
+/// The format and the clock. The [`LimitFactor`] follows.
+pub(crate) const HEADER_BYTES: usize = 9;
 /// Begins a step. No mutation begins with it.
 const STEP: u8 = 7;
 /// Begins a step with a limit for its rewrites.
@@ -50,7 +45,6 @@ pub struct MutationBatch {
     count: usize,
     rewrites: bool,
     rewrite_limit: Option<u32>,
-    format_level: u32,
     limit_factor: LimitFactor,
     next_ticket: Option<WriteTicket>,
 }
@@ -61,7 +55,7 @@ pub struct Mutations {
     clock: Timestamp,
     reader: Reader,
     rewrite_limit: Option<u32>,
-    format: u8,
+    rules: Rules,
     limit_factor: LimitFactor,
     ticket: Option<WriteTicket>,
 }
@@ -73,7 +67,7 @@ impl MutationBatch {
         self.add(mutation.encoded_bytes(), mutation.rewrites_value(), |out| mutation.encode(out))
     }
 
-    /// Like [`MutationBatch::push`]. Needs `Feature::PutBatches`.
+    /// Like [`MutationBatch::push`].
     pub fn push_puts(&mut self, puts: &Puts) -> bool {
         self.add(1 + puts.encoded_bytes(), false, |out| {
             out.write_u8(PUTS);
@@ -98,23 +92,17 @@ impl MutationBatch {
     }
 
     /// Replicas refuse each later step that would copy more than this many bytes of stored values,
-    /// besides its largest one. Needs `Feature::RewriteLimits`.
+    /// besides its largest one.
     pub fn set_rewrite_limit(&mut self, limit: Option<u32>) {
         self.rewrite_limit = limit;
     }
 
-    /// Entries get the newest format of this level.
-    pub fn set_format_level(&mut self, format_level: u32) {
-        self.format_level = format_level;
-    }
-
-    /// Replicas apply the entries with limits that are raised by this factor, if the format level
-    /// allows it.
+    /// Replicas apply the entries with limits that are raised by this factor.
     pub fn set_limit_factor(&mut self, factor: LimitFactor) {
         self.limit_factor = factor;
     }
 
-    /// Applies to the next push only. Needs `Feature::Sessions`.
+    /// Applies to the next push only.
     pub fn set_ticket(&mut self, ticket: Option<WriteTicket>) {
         self.next_ticket = ticket;
     }
@@ -156,20 +144,10 @@ impl MutationBatch {
 
     fn begin(&mut self, bytes: usize) {
         if self.bytes.is_empty() {
-            let has_factor = Feature::LimitFactors.is_allowed_at(self.format_level);
-            self.bytes.reserve(HEADER_BYTES + usize::from(has_factor) + bytes);
-            self.bytes.write_u8(match self.format_level {
-                level if Feature::CheapPages.is_allowed_at(level) => FORMAT_WITH_PAGE_CHECKSUMS,
-                level if Feature::PartialResults.is_allowed_at(level) => {
-                    FORMAT_WITH_PARTIAL_RESULTS
-                }
-                level if Feature::RecentRemovals.is_allowed_at(level) => FORMAT_WITH_REMOVALS,
-                _ => FORMAT,
-            });
+            self.bytes.reserve(HEADER_BYTES + 1 + bytes);
+            self.bytes.write_u8(FORMAT);
             self.bytes.write_u64(0);
-            if has_factor {
-                self.bytes.write_u8(self.limit_factor.to_byte());
-            }
+            self.bytes.write_u8(self.limit_factor.to_byte());
         }
         self.bytes.reserve(bytes);
     }
@@ -179,27 +157,13 @@ impl Mutations {
     /// Fails if a newer version wrote the entry.
     pub fn decode(data: Bytes) -> Result<Mutations, DecodeError> {
         let mut reader = Reader::new(data);
-        match reader.u8("entry format")? {
-            format @ FORMAT..=FORMAT_WITH_PAGE_CHECKSUMS => {
-                let clock = Timestamp(reader.u64("entry clock")?);
-                let byte = if format >= FORMAT_WITH_LIMIT_FACTOR {
-                    reader.u8("limit factor")?
-                } else {
-                    1
-                };
-                let limit_factor = LimitFactor::from_byte(byte)
-                    .ok_or(DecodeError::Invalid("limit factor", byte.into()))?;
-                Ok(Mutations {
-                    clock,
-                    reader,
-                    rewrite_limit: None,
-                    format,
-                    limit_factor,
-                    ticket: None,
-                })
-            }
-            other => Err(DecodeError::Invalid("entry format", u64::from(other))),
-        }
+        let format = reader.u8("entry format")?;
+        let rules = Rules::of(format).ok_or(DecodeError::Invalid("entry format", format.into()))?;
+        let clock = Timestamp(reader.u64("entry clock")?);
+        let byte = if rules.has_limit_factor { reader.u8("limit factor")? } else { 1 };
+        let limit_factor =
+            LimitFactor::from_byte(byte).ok_or(DecodeError::Invalid("limit factor", byte.into()))?;
+        Ok(Mutations { clock, reader, rewrite_limit: None, rules, limit_factor, ticket: None })
     }
 
     /// The leader's clock when it proposed the entry.
@@ -221,20 +185,8 @@ impl Mutations {
         self.limit_factor
     }
 
-    pub fn notes_removals(&self) -> bool {
-        self.format >= FORMAT_WITH_REMOVALS
-    }
-
-    pub fn begins_tally(&self) -> bool {
-        self.format >= FORMAT_WITH_PARTIAL_RESULTS
-    }
-
-    pub fn keeps_partial_results(&self) -> bool {
-        self.format >= FORMAT_WITH_PARTIAL_RESULTS
-    }
-
-    pub fn digests_page_checksums(&self) -> bool {
-        self.format >= FORMAT_WITH_PAGE_CHECKSUMS
+    pub(crate) fn rules(&self) -> Rules {
+        self.rules
     }
 
     /// Returns `None` after the last item. Fails if a newer version wrote the item.
@@ -263,6 +215,7 @@ impl Mutations {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::apply::earlier::in_format;
     use flotilla_types::{Change, Condition, Key, Match, RequestId, Ttl, Version};
     use std::time::Duration;
 
@@ -276,22 +229,26 @@ mod tests {
     }
 
     #[test]
-    fn entries_name_their_limit_factor_from_level_6() {
+    fn entries_name_their_limit_factor() {
         let wide = LimitFactor::of(flotilla_types::Slots::ALL);
-        for (level, factor, bytes, applied) in [
-            (6, wide, &b"\x05\x2a\0\0\0\0\0\0\0\x06"[..], wide),
-            (6, LimitFactor::ONE, b"\x05\x2a\0\0\0\0\0\0\0\x01", LimitFactor::ONE),
-            (5, wide, b"\x03\x2a\0\0\0\0\0\0\0", LimitFactor::ONE),
+        for (factor, bytes) in [
+            (wide, &b"\x05\x2a\0\0\0\0\0\0\0\x06"[..]),
+            (LimitFactor::ONE, b"\x05\x2a\0\0\0\0\0\0\0\x01"),
         ] {
             let mut batch = MutationBatch::default();
-            batch.set_format_level(level);
             batch.set_limit_factor(factor);
             let entry = batch.finish(Timestamp(42));
             assert_eq!(entry, bytes);
-            assert_eq!(Mutations::decode(entry).unwrap().limit_factor(), applied);
+            assert_eq!(Mutations::decode(entry).unwrap().limit_factor(), factor);
         }
-        let earlier = Mutations::decode(Bytes::from_static(b"\x04\x2a\0\0\0\0\0\0\0\x06")).unwrap();
-        assert_eq!((earlier.limit_factor(), earlier.digests_page_checksums()), (wide, false));
+        for (bytes, factor) in [
+            (&b"\x04\x2a\0\0\0\0\0\0\0\x06"[..], wide),
+            (b"\x03\x2a\0\0\0\0\0\0\0", LimitFactor::ONE),
+        ] {
+            let earlier = Mutations::decode(Bytes::from_static(bytes)).unwrap();
+            assert_eq!(earlier.limit_factor(), factor);
+            assert!(!earlier.rules().digests_page_checksums);
+        }
         assert!(Mutations::decode(Bytes::from_static(b"\x04\x2a\0\0\0\0\0\0\0\0")).is_err());
     }
 
@@ -326,7 +283,7 @@ mod tests {
         ];
         let mut batch = MutationBatch::default();
         assert!(expected.iter().all(|mutation| batch.push(mutation)));
-        assert_eq!(batch.finish(Timestamp(42)), &data[..]);
+        assert_eq!(in_format(1, &batch.finish(Timestamp(42))), &data[..]);
         assert_eq!(read(Bytes::from_static(data)), Ok((Timestamp(42), expected)));
         assert_eq!(
             read(Bytes::from_static(b"\x06\0\0\0\0\0\0\0\0")),
@@ -370,7 +327,7 @@ mod tests {
             batch.set_rewrite_limit(Some(5));
             assert!(batch.push_step(&step));
             let data = batch.finish(Timestamp(1));
-            assert!(data[HEADER_BYTES..].starts_with(start));
+            assert!(data[HEADER_BYTES + 1..].starts_with(start));
             let mut items = Mutations::decode(data).expect("an entry");
             assert_eq!(items.next_item(), Ok(Some(Item::ShardWrite(Box::new(step)))));
             assert_eq!(items.rewrite_limit(), limit);

@@ -26,7 +26,7 @@ const FORMAT: u8 = 3;
 const FORMAT_WITH_SLOTS: u8 = 4;
 /// Of a shard with keys outside of database 0. Their numbers follow, then another format.
 const FORMAT_WITH_SPACES: u8 = 5;
-/// From format level 4. The tally follows, then another format.
+/// The tally follows, then another format.
 const FORMAT_WITH_TALLY: u8 = 6;
 
 /// Invariants: `generation` <= `generation_highest`. All replicas with the same applied index have

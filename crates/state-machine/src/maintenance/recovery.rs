@@ -7,7 +7,7 @@
 
 use super::load;
 use crate::apply::{
-    Applier, ApplyError, GroupApply, Limits, LoadedReplica, StopReason, Tables, converted,
+    Applier, ApplyError, GroupApply, Limits, LoadedReplica, StopReason, Tables, earlier,
 };
 use crate::format::state::{GENESIS_START, ReplicaState};
 use bytes::Bytes;
@@ -191,7 +191,7 @@ impl<S: StateStore> Applier<S> {
 /// remove its voters.
 fn may_block_recovery(entry: &Entry) -> bool {
     matches!(
-        ControlCommand::decode(converted::content(&entry.data)),
+        ControlCommand::decode(earlier::content(&entry.data)),
         Ok(ControlCommand::Recover(_) | ControlCommand::RemoveNode { .. })
     )
 }

@@ -20,7 +20,7 @@ pub(super) enum Keeping {
 
 impl Keeping {
     pub(super) fn of(transaction: &Transaction, entry: &Mutations) -> Keeping {
-        let is_partial = entry.keeps_partial_results();
+        let is_partial = entry.rules().keeps_partial_results;
         let replaces = |mutation: &Mutation| match mutation.as_edit() {
             // A time in the past deletes the key.
             Some(Edit::SetDeadline { ttl: Some(Ttl::Until(_)), .. }) => true,

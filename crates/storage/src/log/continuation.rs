@@ -52,7 +52,7 @@ pub(super) fn is_continued<D: Disk>(
 }
 
 impl<D: Disk> RaftLog<D> {
-    /// Takes effect with the next append. It needs format level 4.
+    /// Takes effect with the next append.
     pub fn enable_continuation_marks(&mut self) {
         self.first_unmarked.get_or_insert(0);
     }

@@ -18,7 +18,7 @@ pub enum LogRecord {
     /// source.
     HiddenReplicas(bool),
     /// Whether the replicas may have forgotten votes or entries. Recovery sets it if the log ends
-    /// in a bad sector. It needs format level 3.
+    /// in a bad sector.
     Unsure(bool),
     /// Consecutive entries of a replica. They replace all its entries from the first index on. That
     /// index must be after the purged entries, and at most one after the last entry.

@@ -68,13 +68,13 @@ mod tests {
     fn refusal_names_all_nodes_with_the_earlier_release() {
         let mut cx = context();
         add_nodes(&mut cx.control, 2..=3);
-        cx.control.format_level = 1;
+        cx.control.format_level = 6;
         let reports = Reports::new(cx.now.instant);
         for (node, line) in [
             (2, "n2 still runs an earlier release: upgrade it first"),
             (3, "n2, n3 still run an earlier release: upgrade them first"),
         ] {
-            cx.control.nodes.get_mut(&NodeId(node)).expect("it was added").profile.formats.max = 1;
+            cx.control.nodes.get_mut(&NodeId(node)).expect("it was added").profile.formats.max = 6;
             let refused = Review::new(&reports, &cx).decide_upgrade(false).err();
             assert_eq!(refused.expect("it is refused").body, line);
         }

@@ -22,8 +22,8 @@ enum Sent {
 }
 
 impl Test {
-    fn at_level(format_level: u32) -> Test {
-        let mut leader = ControlState { format_level, next_replica: 10, ..control() };
+    fn new() -> Test {
+        let mut leader = ControlState { next_replica: 10, ..control() };
         add_nodes(&mut leader, 2..=4);
         for record in leader.groups.values_mut() {
             record.voters = members();
@@ -83,7 +83,7 @@ impl Test {
 
 #[test]
 fn gap_is_fetched_from_one_node_per_second() {
-    let mut test = Test::at_level(2);
+    let mut test = Test::new();
     let changes = [test.set_rate(), test.set_voters(&[1, 2, 4])];
     assert_eq!(test.receive_changes(2, &changes[1..]), [Sent::Fetch { from: 2, epoch: 1 }]);
     assert_eq!(test.receive_changes(3, &[]), []);
@@ -98,7 +98,7 @@ fn gap_is_fetched_from_one_node_per_second() {
 #[test]
 fn wrong_hash_changes_nothing_and_fetches_a_full_copy() {
     for changes_only_groups in [true, false] {
-        let mut test = Test::at_level(2);
+        let mut test = Test::new();
         let before = test.leader.clone();
         let first = if changes_only_groups { test.set_voters(&[1, 3, 4]) } else { test.set_rate() };
         test.leader.groups.get_mut(&SHARD.group).expect("it exists").lost = members();
@@ -114,7 +114,7 @@ fn wrong_hash_changes_nothing_and_fetches_a_full_copy() {
 
 #[test]
 fn only_a_fetch_beyond_the_history_gets_a_full_copy() {
-    let mut test = Test::at_level(2);
+    let mut test = Test::new();
     let changes: Vec<_> = (0..=HISTORY_MAX).map(|_| test.set_rate()).collect();
     test.receive_changes(2, &changes);
     let fetch = |epoch| PeerMessage::ControlFetch { epoch };
@@ -132,14 +132,8 @@ fn only_a_fetch_beyond_the_history_gets_a_full_copy() {
 }
 
 #[test]
-fn level_1_sends_full_copies() {
-    let ask = PeerMessage::ControlAsk { epoch: 0, orphan: None };
-    assert_eq!(Test::at_level(1).receive(3, ask), [Sent::FullCopy]);
-}
-
-#[test]
 fn untrusted_recovery_does_not_delay_other_fetches() {
-    let mut test = Test::at_level(2);
+    let mut test = Test::new();
     test.leader.epoch = 1 << 20;
     assert_eq!(test.receive_changes(3, &[]), []);
     test.leader.epoch = 2;
@@ -148,7 +142,7 @@ fn untrusted_recovery_does_not_delay_other_fetches() {
 
 #[test]
 fn node_stores_a_new_counted_node_and_that_it_has_the_only_voter() {
-    let mut test = Test::at_level(2);
+    let mut test = Test::new();
     for (voters, is_stored) in
         [(&[1, 2, 4][..], true), (&[1, 2, 3], false), (&[1], true), (&[1, 2, 3], true)]
     {
@@ -160,7 +154,7 @@ fn node_stores_a_new_counted_node_and_that_it_has_the_only_voter() {
 
 #[test]
 fn state_of_a_seed_does_not_make_a_silent_member_reachable() {
-    let mut test = Test::at_level(3);
+    let mut test = Test::new();
     test.set_rate();
     test.seconds = 5;
     // Otherwise, the jump in time would count as a pause of this node.

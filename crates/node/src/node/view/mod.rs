@@ -108,8 +108,7 @@ impl View<'_> {
             other_members: others().collect(),
             unreachable: others().filter(|id| !self.is_reachable(*id)).collect(),
             avoided: control.verdicts.avoided().collect(),
-            has_late_links: control.allows(Feature::Echoes)
-                && self.cx.peers.has_late_links(self.cx.now.instant),
+            has_late_links: self.cx.peers.has_late_links(self.cx.now.instant),
             ranks: ranks.filter(|(id, _)| self.cx.is_fit(*id)).collect(),
             is_compact: control.is_compact(),
             spread_wait: control.spread_wait(

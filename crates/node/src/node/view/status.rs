@@ -82,7 +82,7 @@ impl View<'_> {
                 bytes_per_second: control.move_bytes_per_second,
                 throttled: (1..MOVE_BYTES_PER_SECOND).contains(&control.move_bytes_per_second),
             },
-            avoid_slow_nodes: control.allows(Feature::Verdicts) && control.verdicts.is_on(),
+            avoid_slow_nodes: control.verdicts.is_on(),
             prefer_leaders: control.leader_preference.clone(),
             seen_by: self.name_of(self.cx.me),
             authoritative: self.shards.control_group().leads,

@@ -88,7 +88,7 @@ impl Sessions {
         let needs_ticket = client.ticket.is_none()
             && Handling::of(request, &client.terms).changes_keys
             && !is_covered_by_calls(request);
-        if !needs_ticket || !cx.control.allows(Feature::Sessions) {
+        if !needs_ticket {
             return client;
         }
         let write = Write {

@@ -117,10 +117,6 @@ pub(crate) async fn start_up(
                 boot.join_accepted(joined.await?);
             }
             BootStep::OpenStore | BootStep::OpenDamagedStore => {
-                // The mark decides whether the store compresses, so it comes first.
-                if let Some(level) = boot.format_level() {
-                    data_dir.raise_format(level.min(config.formats.max))?;
-                }
                 let expects_intact = step == BootStep::OpenStore;
                 is_store_intact &= expects_intact;
                 match open_store(&config.limits, data_dir, expects_intact, progress).await {

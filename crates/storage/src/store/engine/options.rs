@@ -1,6 +1,6 @@
 //! The settings of the store on disk.
 
-use flotilla_types::{ByteSize, Feature};
+use flotilla_types::ByteSize;
 
 /// Writing a whole filter takes 8 bytes for each key of its table, which a small node lacks.
 const WHOLE_FILTERS_CACHE_BYTES_MIN: u64 = 64 << 20;
@@ -13,8 +13,6 @@ pub struct EngineOptions {
     /// The size of compacted tables. Tables whose rows compress very well are smaller.
     pub table_bytes: ByteSize,
     pub compression: Compression,
-    /// Needs `Feature::WholeFilters`.
-    pub allows_whole_filters: bool,
     pub open_tables_max: usize,
 }
 
@@ -25,21 +23,12 @@ pub enum Compression {
     Lz4,
 }
 
-impl Compression {
-    /// For a data directory that is marked with this level. Release 0.2.0 starts at level 1, and
-    /// would take a compressed table for damage.
-    pub fn of_format_level(level: u32) -> Compression {
-        if Feature::Compression.is_allowed_at(level) { Compression::Lz4 } else { Compression::None }
-    }
-}
-
 impl Default for EngineOptions {
     fn default() -> EngineOptions {
         EngineOptions {
             cache_bytes: ByteSize(32 << 20),
             table_bytes: ByteSize(64 << 20),
             compression: Compression::None,
-            allows_whole_filters: false,
             open_tables_max: 256,
         }
     }
@@ -56,7 +45,7 @@ impl EngineOptions {
 
     pub(super) fn filter_bytes(&self) -> u64 {
         let is_large = self.cache_bytes.0 >= WHOLE_FILTERS_CACHE_BYTES_MIN;
-        if is_large && self.allows_whole_filters { self.cache_bytes.0 / 8 } else { 0 }
+        if is_large { self.cache_bytes.0 / 8 } else { 0 }
     }
 
     pub(super) fn block_cache_bytes(&self) -> u64 {

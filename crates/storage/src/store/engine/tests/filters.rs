@@ -45,7 +45,6 @@ fn filters_are_whole_only_while_all_fit_into_a_large_cache() {
     assert!(is_whole(60, LARGE));
     assert!(!is_whole(70, LARGE));
     assert!(!is_whole(1, EngineOptions { cache_bytes: ByteSize(63 << 20), ..LARGE }));
-    assert!(!is_whole(1, EngineOptions { allows_whole_filters: false, ..LARGE }));
 }
 
 #[test]

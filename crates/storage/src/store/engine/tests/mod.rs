@@ -35,7 +35,6 @@ const fn with_tables(bytes: u64) -> EngineOptions {
         cache_bytes: ByteSize(8 << 20),
         table_bytes: ByteSize(bytes),
         compression: Compression::None,
-        allows_whole_filters: true,
         open_tables_max: 128,
     }
 }

@@ -1,12 +1,13 @@
-//! Applies the entries of release 0.1 by the rules of that release (record 0031).
+//! Applies the entries of earlier releases by their rules (decision 31).
 //!
-//! When a cluster is converted, its replicas have applied different parts of their logs. Each must
-//! get the same rows from the rest as those that applied it before the conversion.
+//! At an upgrade, replicas have applied different parts of their logs. Each must get the same rows
+//! from the rest as those that applied it before. So an entry names its format, and the entries of
+//! release 0.1, which were converted, have a mark.
 
 use super::entry_applier::EntryApplier;
 use super::idempotency::fingerprint;
 use super::{EntryError, StopReason};
-use crate::format::entry::{Item, Mutations};
+use crate::format::entry::{FORMAT, HEADER_BYTES, Item, Mutations};
 use crate::maintenance::scrub;
 use bytes::Bytes;
 use flotilla_control::{ControlCommand, ControlState, Removal};
@@ -22,6 +23,41 @@ pub const DIGEST_PAUSED: u64 = u64::MAX;
 const MARK: u8 = 0x81;
 /// The size of the table of idempotent results in release 0.1.
 const RECORDS_MAX: usize = 1 << 15;
+
+/// What the format of an entry decides. Today's format has all of it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Rules {
+    /// From the first such entry on, the shard notes its removals.
+    pub(crate) notes_removals: bool,
+    /// Likewise, it has a tally.
+    pub(crate) begins_tally: bool,
+    /// Sessions keep the small parts of a large result.
+    pub(crate) keeps_partial_results: bool,
+    /// The entry names the factor of its limits.
+    pub(crate) has_limit_factor: bool,
+    /// The digest covers only the key and the checksum of a page.
+    pub(crate) digests_page_checksums: bool,
+}
+
+impl Rules {
+    /// `None` if a later release has written the entry.
+    pub(crate) fn of(format: u8) -> Option<Rules> {
+        (1..=FORMAT).contains(&format).then_some(Rules {
+            notes_removals: format >= 2,
+            begins_tally: format >= 3,
+            keeps_partial_results: format >= 3,
+            has_limit_factor: format >= 4,
+            digests_page_checksums: format >= 5,
+        })
+    }
+}
+
+/// An entry of today's format, as an earlier release has written it. For tests of their replay.
+pub fn in_format(format: u8, entry: &[u8]) -> Bytes {
+    let rules = Rules::of(format).expect("a known format");
+    let rest = HEADER_BYTES + usize::from(!rules.has_limit_factor);
+    [&[format], &entry[1..HEADER_BYTES], &entry[rest..]].concat().into()
+}
 
 /// Whether an entry has a control command or mutations.
 pub fn has_content(entry: &Entry) -> bool {
