@@ -140,7 +140,7 @@ impl World {
                     problems.extend(unused_rows(self));
                     problems.extend(unready_nodes(self));
                     problems.extend(self.unfinished_migrations(&control));
-                    problems.extend(open_transactions(self, &control));
+                    problems.extend(open_transactions(self));
                     problems
                 }
                 None => vec!["the control group has no leader".to_owned()],

@@ -52,7 +52,6 @@ fn apply(applier: &mut Applier<Store>, entries: Vec<Bytes>) -> GroupApplied {
 
 fn entry(clock: u64, add: impl FnOnce(&mut MutationBatch)) -> Bytes {
     let mut batch = MutationBatch::default();
-    batch.set_format_level(6);
     add(&mut batch);
     batch.finish(Timestamp(clock))
 }

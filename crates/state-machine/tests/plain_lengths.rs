@@ -74,7 +74,6 @@ fn random_mutation(rng: &mut Rng, clock: Timestamp) -> Mutation {
 /// The writes of a transaction are those of a pipeline.
 fn job(index: u64, mutations: Vec<Mutation>, is_transaction: bool) -> GroupApply {
     let mut batch = MutationBatch::default();
-    batch.set_format_level(FORMAT_LEVEL);
     if is_transaction {
         let transaction = Transaction::of(mutations.into_iter().map(Operation::Write).collect());
         assert!(batch.push_step(&ShardWrite::Run(Part { transaction, ..Part::default() })));

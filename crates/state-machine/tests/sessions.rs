@@ -8,6 +8,7 @@ use flotilla_protocol::session::{KEPT_BYTES_MAX, SessionStep, Settlement};
 use flotilla_protocol::transaction::{
     Decision, Part, Prepare, ShardReply, ShardWrite, TransactionId,
 };
+use flotilla_state_machine::apply::earlier::in_format;
 use flotilla_state_machine::{
     Applier, GroupApplied, GroupApply, MutationBatch, RECORDS_MAX, REMOVALS_MAX, RETENTION_MS,
     ReplicaState,
@@ -108,7 +109,6 @@ impl Shard {
 
 fn entry(ticket: Option<WriteTicket>, step: &ShardWrite, clock: Timestamp) -> Bytes {
     let mut batch = MutationBatch::default();
-    batch.set_format_level(3);
     batch.set_ticket(ticket);
     assert!(batch.push_step(step));
     batch.finish(clock)
@@ -265,12 +265,11 @@ fn entry_and_rows_have_the_documented_bytes() {
     let mut shard = Shard::new();
     let mut batch = MutationBatch::default();
     batch.push_step(&run([come_and_go("a", 1), vec![put("a", 1)]].concat()));
-    shard.apply_all(&[batch.finish(Timestamp(1))], false);
-    assert_eq!(shard.rows(), [], "an entry of format level 2 leaves no such rows");
-    batch.set_format_level(3);
+    shard.apply_all(&[in_format(1, &batch.finish(Timestamp(1)))], false);
+    assert_eq!(shard.rows(), [], "an entry of format 1 leaves no such rows");
     batch.set_ticket(Some(ticket(5, 4)));
     batch.push(&Mutation::new(key("a"), Change::Delete));
-    let entry = batch.finish(Timestamp(1));
+    let entry = in_format(2, &batch.finish(Timestamp(1)));
     let hex = |bytes: &[u8]| -> String { bytes.iter().map(|byte| format!("{byte:02x}")).collect() };
     let ticket = "15 0100000000000000 09000000 03000000 0500000000000000 0400000000000000";
     assert_eq!(
@@ -317,7 +316,6 @@ fn absent_key_counts_as_written_exactly_if_it_had_a_later_row() {
 
 fn batch_of_only_shard() -> MutationBatch {
     let mut batch = MutationBatch::default();
-    batch.set_format_level(6);
     batch.set_limit_factor(LimitFactor::of(Slots::ALL));
     batch
 }
@@ -382,16 +380,14 @@ fn only_shard_sustains_the_idempotency_keys_of_six() {
 }
 
 #[test]
-fn new_deadline_keeps_no_large_value_at_level_4() {
+fn new_deadline_keeps_no_large_value() {
     let mut shard = Shard::new();
     shard.apply(None, &run(vec![put("a", KEPT_BYTES_MAX + 1)]));
     let persist = Change::Edit(Box::new(Edit::SetDeadline { ttl: None, rules: Vec::new() }));
     let mut batch = MutationBatch::default();
-    batch.set_format_level(4);
     batch.set_ticket(Some(ticket(1, 1)));
     batch.push_step(&run(vec![Operation::Get(key("a")), change("a", persist)]));
     let entry = batch.finish(Timestamp(1));
-    assert_eq!(entry[0], 3);
     assert!(shard.apply_all(&[entry], false).session_bytes < 100);
     assert_matches!(shard.result_of(ticket(1, 1)), Reply::Transaction(kept) if kept.lacks_values());
 }

@@ -160,8 +160,7 @@ impl Shards {
         self.budget.refuse_surplus(&mut self.replicas, cx, turn);
         self.transfers.read_next_chunk(cx, turn);
         self.log_reads.begin(&self.replicas, &mut self.log, cx);
-        if let Some(mut job) = self.log.take_job() {
-            job.format_level = cx.control.format_level;
+        if let Some(job) = self.log.take_job() {
             turn.stats.log_jobs += 1;
             turn.effects.log = Some(job);
         }

@@ -139,8 +139,6 @@ pub struct LogJob {
     pub batch: LogBatch,
     /// Whether the batch must be synced.
     pub must_sync: bool,
-    /// Of the cluster.
-    pub format_level: u32,
     pub reads: Vec<LogRead>,
 }
 

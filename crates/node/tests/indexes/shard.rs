@@ -86,7 +86,6 @@ impl Shard {
 
     fn apply(&mut self, fill: impl FnOnce(&mut MutationBatch) -> bool) {
         let mut batch = MutationBatch::default();
-        batch.set_format_level(6);
         assert!(fill(&mut batch));
         let (index, data) = (self.state().applied.0.next(), batch.finish(Timestamp(1)));
         let entries = vec![Entry { index, term: Term(1), kind: EntryKind::Normal, data }];

@@ -155,7 +155,6 @@ impl LogQueue {
             number: self.sent,
             batch: std::mem::take(&mut self.batch),
             must_sync: std::mem::take(&mut self.must_sync),
-            format_level: 0,
             reads: std::mem::take(&mut self.reads),
         })
     }

@@ -63,7 +63,6 @@ impl Shards {
             return true;
         }
         self.write_batch.mutations.set_rewrite_limit(rewrite_limit(cx));
-        self.write_batch.mutations.set_format_level(cx.control.format_level);
         self.write_batch.mutations.set_limit_factor(replica.entry_limit_factor(cx));
         replica.group.set_limit_factor(replica.limit_factor(cx));
         let count = replica.clients.fill(&mut self.write_batch.mutations, bytes_max);
