@@ -124,7 +124,7 @@ fn only_the_owner_of_the_key_repeats_a_join_and_a_spent_token_gets_nothing() {
 #[test]
 fn count_is_checked_and_needs_its_format_level() {
     on_one_thread(async |directory| {
-        let formats = Formats { min: 1, max: 6 };
+        let formats = Formats { min: 6, max: 6 };
         let earlier = ServerConfig { formats, ..config(directory.path(), |_| ()) };
         let server = start(earlier).await.expect("a start");
         server.ask_until(200, "POST", &format!("{TOKENS}?nodes=any"), "").await;

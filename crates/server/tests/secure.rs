@@ -184,7 +184,7 @@ fn authority_is_replaced_in_two_steps() {
 fn release(directory: &Path, name: &str, max: u32, join: Option<Vec<String>>) -> ServerConfig {
     let config =
         config(&directory.join(name), |s| (s.name, s.join) = (Some(name.to_owned()), join));
-    ServerConfig { formats: Formats { min: 1, max }, ..config }
+    ServerConfig { formats: Formats { min: 6, max }, ..config }
 }
 
 #[test]
@@ -192,18 +192,18 @@ fn earlier_release_can_return_until_the_upgrade_ends() {
     on_one_thread(async |directory| {
         let start =
             async |name: &str, max, join| start(release(directory.path(), name, max, join)).await;
-        let first = start("n1", 1, None).await.expect("a start");
+        let first = start("n1", 6, None).await.expect("a start");
         let (join, _) = (first.url(), first.ask_until(200, "GET", "/readyz", "").await);
-        let second = start("n2", 2, Some(join.clone())).await.expect("a newer release joins");
+        let second = start("n2", 7, Some(join.clone())).await.expect("a newer release joins");
         let refusal = first.ask_until(409, "POST", "/v1/cluster/upgrade", "").await;
         assert!(refusal.contains("n1 still runs an earlier release"), "{refusal}");
         second.stop().await;
-        let second = start("n2", 1, Some(join.clone())).await.expect("the earlier release returns");
+        let second = start("n2", 6, Some(join.clone())).await.expect("the earlier release returns");
         second.stop().await;
         first.stop().await;
 
-        let first = start("n1", 2, None).await.expect("the newer release");
-        let second = start("n2", 2, Some(first.url())).await.expect("the newer release");
+        let first = start("n1", 7, None).await.expect("the newer release");
+        let second = start("n2", 7, Some(first.url())).await.expect("the newer release");
         first.ask_until(202, "POST", "/v1/cluster/upgrade", "").await;
         first.ask_until(200, "POST", "/v1/cluster/upgrade", "").await;
         let status: Value =
@@ -212,13 +212,13 @@ fn earlier_release_can_return_until_the_upgrade_ends() {
         second.stop().await;
         first.stop().await;
         for name in ["n1", "n2"] {
-            let refused = start(name, 1, None)
+            let refused = start(name, 6, None)
                 .await
                 .err()
                 .expect("the earlier release cannot return")
                 .to_string();
             assert!(
-                refused.contains("has format 2, and this release supports formats 1 to 1"),
+                refused.contains("has format 7, and this release supports formats 1 to 6"),
                 "{refused}"
             );
         }
@@ -230,21 +230,21 @@ fn earlier_release_never_marks_a_later_format() {
     on_one_thread(async |directory| {
         let start =
             async |max| start(release(directory.path(), "n1", max, None)).await.expect("a start");
-        start(1).await.stop().await;
+        start(6).await.stop().await;
         // The upgrade is due, but the newer release cannot write its mark.
         let obstacle = directory.path().join("n1/flotilla-data.new");
         std::fs::create_dir(&obstacle).expect("a writable directory");
-        let newer = start(2).await;
+        let newer = start(7).await;
         newer.ask_until(202, "POST", "/v1/cluster/upgrade", "").await;
         newer.stop().await;
         std::fs::remove_dir(obstacle).expect("a writable directory");
-        let earlier = start(1).await;
+        let earlier = start(6).await;
         assert_eq!(
             earlier.ask_until(200, "POST", "/v1/cluster/upgrade", "").await,
-            r#"{"format_level":1}"#
+            r#"{"format_level":6}"#
         );
         earlier.stop().await;
-        start(1).await.stop().await;
+        start(6).await.stop().await;
     });
 }
 

@@ -4,11 +4,10 @@ use crate::checkers::Violation;
 use crate::clients::history::Moment;
 use crate::coverage::{Capability, Coverage};
 use crate::families::compact::{self, Growth};
-use crate::families::preference;
+use crate::families::{preference, upgrade};
 use crate::scenario::{Family, Scenario};
 use crate::trace::Lines;
-use crate::world::World;
-use flotilla_protocol::request::Formats;
+use crate::world::{SimEvent, World};
 use flotilla_types::PlantedFault;
 use std::cell::{Cell, RefCell};
 use std::ops::Range;
@@ -107,10 +106,11 @@ pub fn run_seed(seed: u64, variant: Variant, lines: Lines) -> Outcome {
     let may_be_compact = variant.size.is_none() && !variant.without_preference;
     let is_compact = may_be_compact && compact::adapt(seed, &mut scenario);
     let preferred = preference::draw_names(seed, &scenario).filter(|_| !variant.without_preference);
-    if preferred.is_some() {
-        scenario.formats = Formats::SUPPORTED;
-    }
+    let upgrade_time = upgrade::draw_time(seed, &scenario);
     let mut world = World::new(seed, scenario, lines);
+    if let Some(time) = upgrade_time {
+        world.schedule(time, SimEvent::Upgrade);
+    }
     if let Some(names) = preferred {
         world.prefer_leaders(names);
     }

@@ -205,10 +205,14 @@ impl World {
 
     /// Sends a request of an operator to a random member.
     pub fn request_as_operator(&mut self, action: AdminAction) {
+        let Some(host) = self.any_member() else { return };
+        self.send_operator_request(host, AdminRequest { action, dry_run: false, token: None });
+    }
+
+    pub(crate) fn any_member(&mut self) -> Option<HostNumber> {
         let members: Vec<HostNumber> =
             (0..self.hosts.len()).filter(|host| self.is_member(*host)).collect();
-        let Some(host) = self.rng.faults.pick(&members).copied() else { return };
-        self.send_operator_request(host, AdminRequest { action, dry_run: false, token: None });
+        self.rng.faults.pick(&members).copied()
     }
 
     /// Sends a request of an operator to this machine.
@@ -220,7 +224,11 @@ impl World {
             let removed = self.host_at(node).expect("each machine has a node");
             self.hosts[removed].removal_requested = Some(self.now);
         }
-        let reply_id = self.add_waiter(Waiter::Operator, host);
+        self.send_request(host, Request::Admin(request), Waiter::Operator);
+    }
+
+    pub(crate) fn send_request(&mut self, host: HostNumber, request: Request, waiter: Waiter) {
+        let reply_id = self.add_waiter(waiter, host);
         let expires = self.hosts[host].clock.now(self.now).instant + ms(3_000);
         self.deliver(
             host,
@@ -228,7 +236,7 @@ impl World {
                 reply_id: ReplyId(reply_id),
                 recipient: None,
                 terms: PackedTerms::NONE,
-                request: Request::Admin(request),
+                request,
                 expires,
             },
         );

@@ -288,7 +288,6 @@ impl Scenario {
                 self.node.kept_log_bytes_max = self.node.kept_log_bytes_max.max(256 << 10);
                 self.node.snapshot_chunk_bytes = 16 << 10;
 
-                self.formats = Formats::SUPPORTED;
                 self.grows = false;
                 self.replicas = self.replicas.max(3);
                 self.tellers = 1;
@@ -300,7 +299,6 @@ impl Scenario {
                 self.round_trip = ms(*rng.pick(&[0, 2, 30, 70, 250, 500]).expect("not empty"));
             }
             Family::Unsure => {
-                self.formats = Formats::SUPPORTED;
                 self.replicas = if self.hosts == 5 { 5 } else { 3 };
                 self.grows = false;
                 self.shards = self.shards.min(2);
@@ -338,9 +336,6 @@ impl Scenario {
                 });
             }
             Family::Calls | Family::Evictions | Family::Searches => {
-                if self.family != Family::Calls {
-                    self.formats = Formats::SUPPORTED;
-                }
                 self.workload.clients = 1;
                 self.shards = rng.between(2, 4) as u32;
                 self.fault_interval = ms(rng.between(800, 2_500));

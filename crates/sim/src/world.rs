@@ -97,6 +97,8 @@ pub enum SimEvent {
     Reshard,
     /// An operator asks for leaders on these nodes or zones.
     PreferLeaders(Vec<String>),
+    /// The next step of an upgrade.
+    Upgrade,
     /// The next step in the life of a compact cluster.
     Grow,
     /// The next fault starts.
@@ -120,6 +122,7 @@ pub enum Waiter {
     StaleReader(PendingStaleRead),
     Joiner { host: HostNumber, incarnation: u64 },
     Operator,
+    Nobody,
     Test(ReplySlot),
 }
 
@@ -394,6 +397,7 @@ impl World {
             SimEvent::Fault => self.fault(),
             SimEvent::Reshard => self.reshard(),
             SimEvent::PreferLeaders(names) => self.prefer_leaders(names),
+            SimEvent::Upgrade => self.upgrade(),
             SimEvent::Grow => self.grow_compact_cluster(),
             SimEvent::EndFault(ending) => self.end_fault(ending),
             SimEvent::KillVictims => self.kill_victims(),

@@ -71,7 +71,6 @@ fn first_seed(fault: PlantedFault) -> u64 {
         PlantedFault::TableNotInSnapshot => 8,
         PlantedFault::TrackersNotClosed => 7,
         PlantedFault::UnknownCommitRunAgain => 14,
-        PlantedFault::UnorderedWaits => 2,
         PlantedFault::UnsureAsksOneVoter => 3,
         PlantedFault::UnsureNeverVotes => 8,
         PlantedFault::UnsureVotesByOwnLog => 1,

@@ -29,8 +29,6 @@ type Store = RecentStore<EngineStore>;
 
 const REPLICA: ReplicaKey = ReplicaKey { group: GroupId(3), replica: ReplicaId(7) };
 const KEYS: u64 = 40;
-/// It notes removals, and counts the bytes of databases.
-const FORMAT_LEVEL: u32 = 5;
 
 fn open(directory: &Path) -> Applier<Store> {
     let options = EngineOptions { table_bytes: ByteSize(64 << 10), ..EngineOptions::default() };

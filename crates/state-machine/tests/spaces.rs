@@ -11,6 +11,7 @@ use flotilla_protocol::transaction::{Part, ShardWrite};
 use flotilla_protocol::watch::{Filter, Spaces};
 use flotilla_state_machine::maintenance::check::RowCheck;
 use flotilla_state_machine::read::key::get_at;
+use flotilla_state_machine::apply::earlier::in_format;
 use flotilla_state_machine::{
     Applier, GroupApplied, GroupApply, MutationBatch, ReplicaState, SnapshotReader,
 };
@@ -51,8 +52,11 @@ impl Shard {
     pub(crate) fn apply(&mut self, fill: impl FnOnce(&mut MutationBatch) -> bool) -> GroupApplied {
         let mut batch = MutationBatch::default();
         assert!(fill(&mut batch));
+        self.apply_entry(batch.finish(self.clock))
+    }
+
+    fn apply_entry(&mut self, data: Bytes) -> GroupApplied {
         let index = self.state().applied.0.next();
-        let data = batch.finish(self.clock);
         let entries = vec![Entry { index, term: Term(1), kind: EntryKind::Normal, data }];
         let job =
             GroupApply { replica: REPLICA, entries, memberships: Vec::new(), needs_answers: true };
@@ -374,19 +378,18 @@ fn backlog_of_due_hashes_is_found_in_parts() {
 }
 
 #[test]
-fn digest_covers_the_checksum_of_a_page_from_level_6() {
+fn digest_covers_the_checksum_of_a_page_from_format_5() {
     let value = Bytes::from(vec![7; 100]);
     let page = PAGES.key(1);
-    for (level, key, has_value) in [(5, &page, true), (6, &page, false), (6, &key(1), true)] {
+    for (format, key, has_value) in [(3, &page, true), (5, &page, false), (5, &key(1), true)] {
         let mut shard = Shard::new();
-        shard.apply(|batch| {
-            batch.set_format_level(level);
-            batch.push(&Mutation::put(key.clone(), value.clone()))
-        });
+        let mut batch = MutationBatch::default();
+        batch.push(&Mutation::put(key.clone(), value.clone()));
+        shard.apply_entry(in_format(format, &batch.finish(shard.clock)));
         let (row_key, row) = shard.rows().into_iter().find(|row| row.1.ends_with(&value)).unwrap();
         let covered = if has_value { &row[..] } else { &row[..CHECKSUM_BYTES] };
         let entry = xxh3_64_with_seed([1u64, 1].map(u64::to_le_bytes).as_flattened(), 0);
         let digested = [&row_key[GENERATION_PREFIX_BYTES..], covered].concat();
-        assert_eq!(shard.state().hash, xxh3_64_with_seed(&digested, entry), "level {level}");
+        assert_eq!(shard.state().hash, xxh3_64_with_seed(&digested, entry), "format {format}");
     }
 }

@@ -74,8 +74,6 @@ crate::listed_enum! {
         DeleteBeforeAnswer,
         /// A prepare is sent again after silence.
         ResendPrepare,
-        /// A transaction waits for the locks of its shards in any order.
-        UnorderedWaits,
         /// A get does not wait for a prepared transaction.
         ReadIgnoresLock,
         /// A get passes a transaction whose decision is proposed, as writes do.

@@ -211,6 +211,8 @@ impl Node {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::config::LogAtStart;
+    use crate::fixtures::context;
 
     fn at(segment: u64) -> LogPosition {
         LogPosition { segment, offset: 0 }
@@ -225,6 +227,20 @@ mod tests {
             [1, 2, 3, 4].map(|end| exchange.may_have_sent(at(end))),
             [true, false, true, false]
         );
+    }
+
+    #[test]
+    fn early_log_is_outdated_only_if_a_peer_knows_of_a_later_one() {
+        let mut cx = context();
+        let end = LogEnd { segment: 1, offset: 0 };
+        cx.config.log_at_start = Some(LogAtStart { has_sector_checksums: false, end });
+        for (level, expects_early_log, is_outdated) in
+            [(2, true, false), (2, false, true), (3, false, false)]
+        {
+            cx.control.format_level = level;
+            let ends = LogEnds { expects_early_log, ..LogEnds::default() };
+            assert_eq!(KnownEnds::new(&cx).find_loss(NodeId(2), &ends, &cx).is_some(), is_outdated);
+        }
     }
 
     #[test]

@@ -17,28 +17,26 @@ async fn connect(server: &Server) -> Client {
 }
 
 #[test]
-fn string_that_came_and_went_through_another_node_stops_exec_at_each_format_level() {
-    for level in [1, 2, 3] {
-        on_one_thread(async |directory| {
-            let (first, _) =
-                start_with(&directory.path().join("n1"), |config| config.formats.max = level).await;
-            let joining = config(&directory.path().join("n2"), |settings| {
-                settings.name = Some("second".to_owned());
-                settings.join = Some(first.url());
-                settings.resp_addr = Some("127.0.0.1:0".to_owned());
-            });
-            let second = start(joining).await.expect("a join");
-            let (mut watcher, mut writer) = (connect(&second).await, connect(&first).await);
-            watcher.ask_until("DBSIZE", ":0").await;
-            for (key, reply) in [("{k}a", REFUSED), ("{k}b", RAN), ("{k}c", REFUSED), ("z", RAN)] {
-                watcher.expect("WATCH {k}c {k}a x -> +OK").await;
-                writer.expect(&format!("SET {key} 1 -> +OK\nDEL {key} x -> :1")).await;
-                watcher.expect(&format!("WATCH {key} -> +OK")).await;
-                assert_eq!(exec(&mut watcher).await, reply, "{key}");
-            }
-            futures_util::future::join(second.stop(), first.stop()).await;
+fn string_that_came_and_went_through_another_node_stops_exec() {
+    on_one_thread(async |directory| {
+        let (first, _) =
+            start_with(&directory.path().join("n1"), |_| ()).await;
+        let joining = config(&directory.path().join("n2"), |settings| {
+            settings.name = Some("second".to_owned());
+            settings.join = Some(first.url());
+            settings.resp_addr = Some("127.0.0.1:0".to_owned());
         });
-    }
+        let second = start(joining).await.expect("a join");
+        let (mut watcher, mut writer) = (connect(&second).await, connect(&first).await);
+        watcher.ask_until("DBSIZE", ":0").await;
+        for (key, reply) in [("{k}a", REFUSED), ("{k}b", RAN), ("{k}c", REFUSED), ("z", RAN)] {
+            watcher.expect("WATCH {k}c {k}a x -> +OK").await;
+            writer.expect(&format!("SET {key} 1 -> +OK\nDEL {key} x -> :1")).await;
+            watcher.expect(&format!("WATCH {key} -> +OK")).await;
+            assert_eq!(exec(&mut watcher).await, reply, "{key}");
+        }
+        futures_util::future::join(second.stop(), first.stop()).await;
+    });
 }
 
 #[test]
@@ -74,17 +72,9 @@ fn collections_and_expired_keys_stop_exec_in_their_database() {
 
 #[test]
 fn keys_are_followed_through_many_changes_a_split_and_a_merge() {
-    // At level 3, a shard that takes over slots does not know their removals.
-    for (level, reply_if_untouched) in [(2, RAN), (3, REFUSED)] {
-        follow_keys(level, reply_if_untouched);
-    }
-}
-
-fn follow_keys(level: u32, reply_if_untouched: &str) {
     on_one_thread(async |directory| {
         let (server, _) = start_with(directory.path(), |config| {
             config.shards = Some(1);
-            config.formats.max = level;
         })
         .await;
         let (mut touched, mut untouched) = (connect(&server).await, connect(&server).await);
@@ -96,7 +86,8 @@ fn follow_keys(level: u32, reply_if_untouched: &str) {
             server.ask_until(200, "POST", &format!("/v1/shards/0/{step}"), "").await;
             untouched.expect("SET a 1 -> +OK\nDEL a -> :1").await;
             assert_eq!(exec(&mut touched).await, REFUSED, "{step}");
-            assert_eq!(exec(&mut untouched).await, reply_if_untouched, "{step}");
+            // A shard that takes over slots does not know their removals.
+            assert_eq!(exec(&mut untouched).await, REFUSED, "{step}");
         }
         server.stop().await;
     });

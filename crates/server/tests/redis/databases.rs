@@ -62,25 +62,6 @@ fn commands_for_strings_leave_a_collection_unchanged() {
 }
 
 #[test]
-fn new_commands_name_the_unfinished_upgrade() {
-    on_one_thread(async |directory| {
-        let (server, address) = start_with(directory.path(), |config| config.formats.max = 1).await;
-        let mut client = Client::open(address).await;
-        for command in
-            "SELECT 1; LPUSH k a; HLEN k; BLPOP k 0; EVAL return 0; SCRIPT FLUSH".split(';')
-        {
-            let reply = client.ask(command).await;
-            assert!(reply.contains("flotilla cluster finish-upgrade"), "{command}: {reply}");
-        }
-        let replies = client.pipeline("MULTI; HTTL h FIELDS 1 f; EXEC").await;
-        assert!(replies.contains("format level 3") && replies.contains("EXECABORT"), "{replies}");
-        let replies = client.pipeline("SELECT 0; GETSET k 1; DBSIZE; FLUSHALL; GETDEL k").await;
-        assert_eq!(replies, "+OK; $-1; :1; +OK; $-1");
-        server.stop().await;
-    });
-}
-
-#[test]
 fn random_key_reaches_all_parts_of_large_shards() {
     on_one_thread(async |directory| {
         let (server, address) = start_with(directory.path(), |_| ()).await;

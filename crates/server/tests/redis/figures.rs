@@ -15,26 +15,23 @@ fn field(reply: &str, name: &str) -> u64 {
 }
 
 #[test]
-fn deadlines_are_counted_before_and_after_the_upgrade() {
-    for level in [1, 2] {
-        on_one_thread(async |directory| {
-            let (server, address) = start_with(directory.path(), |config| {
-                config.formats.max = level;
-                config.shards = Some(2);
-            })
-            .await;
-            let mut client = Client::open(address).await;
-            client.pipeline("SET a 1 EX 10000; SET b 1 EX 30000; SET c 1; SET d 1 PX 1").await;
-            client.ask_until("DBSIZE", ":3").await;
-            let info = client.ask_until("INFO keyspace", "db0:keys=3,expires=2,").await;
-            assert!(field(&info, "avg_ttl").abs_diff(20_000_000) < 200_000, "{info}");
-            // This deadline is before the position of the search for expired keys.
-            client.pipeline("PERSIST a; DEL b; EXPIRE c 5000").await;
-            client.ask_until("INFO", "db0:keys=2,expires=1,avg_ttl=4").await;
-            assert!(!client.ask("INFO stats").await.contains("expires_age_seconds:-1"));
-            server.stop().await;
-        });
-    }
+fn deadlines_are_counted_and_follow_changes() {
+    on_one_thread(async |directory| {
+        let (server, address) = start_with(directory.path(), |config| {
+            config.shards = Some(2);
+        })
+        .await;
+        let mut client = Client::open(address).await;
+        client.pipeline("SET a 1 EX 10000; SET b 1 EX 30000; SET c 1; SET d 1 PX 1").await;
+        client.ask_until("DBSIZE", ":3").await;
+        let info = client.ask_until("INFO keyspace", "db0:keys=3,expires=2,").await;
+        assert!(field(&info, "avg_ttl").abs_diff(20_000_000) < 200_000, "{info}");
+        // This deadline is before the position of the search for expired keys.
+        client.pipeline("PERSIST a; DEL b; EXPIRE c 5000").await;
+        client.ask_until("INFO", "db0:keys=2,expires=1,avg_ttl=4").await;
+        assert!(!client.ask("INFO stats").await.contains("expires_age_seconds:-1"));
+        server.stop().await;
+    });
 }
 
 #[test]

@@ -116,28 +116,6 @@ fn secure_sentinel_needs_tls_but_no_token() {
 }
 
 #[test]
-fn before_level_3_each_sentinel_knows_only_its_own_node() {
-    on_one_thread(async |directory| {
-        let mut servers = Vec::new();
-        for name in ["a", "b"] {
-            let mut config = sentinel_config(&directory.path().join(name), servers.first());
-            config.formats.max = 2;
-            servers.push(start(config).await.expect("a start"));
-        }
-        for server in &servers {
-            let mut client = Client::open(sentinel_of(server)).await;
-            client.ask_until(ASK, &redis_of(server).port().to_string()).await;
-            client.expect("SENTINEL SENTINELS shop -> *0").await;
-            let (_, stats) = server.ask("GET", "/v1/stats?counts=true", "").await;
-            assert!(stats.contains(r#""connected_clients":null"#), "{stats}");
-        }
-        for server in servers {
-            server.stop().await;
-        }
-    });
-}
-
-#[test]
 fn redis_port_is_not_a_sentinel_and_its_clients_are_counted_on_other_nodes() {
     on_one_thread(async |directory| {
         let first = sentinel_config(&directory.path().join("a"), None);

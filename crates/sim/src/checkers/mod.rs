@@ -81,7 +81,6 @@ pub fn planted(fault: PlantedFault) -> (Family, &'static str) {
         | KeyExpiresWhileLocked
         | RetryIgnoresRecord => (Family::Transactions, serializability::PROPERTY),
         RowsNotInSnapshot => (Family::Transactions, replica_agreement::PROPERTY),
-        UnorderedWaits => (Family::Transactions, crate::clients::tellers::LOCKS),
         WaitWithoutCheck | StartNotConfirmed | ListedChangesSkipped | PageBeforeChanges
         | HistoryClaimsMore | IdAheadOfEvents => (Family::Feeds, crate::feeds::WATCH),
         OneReading | PreparedIgnored | ExpiredKeysKept | ChangesAfterPoint | PointBeforeChanges

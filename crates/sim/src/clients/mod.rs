@@ -190,7 +190,7 @@ impl World {
             Waiter::Joiner { host, incarnation } if self.is_current(host, incarnation) => {
                 self.join_answered(host, reply)
             }
-            Waiter::Joiner { .. } => {}
+            Waiter::Joiner { .. } | Waiter::Nobody => {}
             Waiter::Test(slot) => *slot.borrow_mut() = Some(reply.clone()),
             Waiter::Operator if matches!(reply, Reply::Admin(_) | Reply::Failed(_)) => {
                 self.operator_reply = Some(reply.clone())
@@ -212,7 +212,8 @@ impl World {
             Some((Waiter::Teller(order), _)) => self.finish_order(*order, None),
             Some((Waiter::StaleReader(read), _)) => self.finish_stale_read(read, None),
             Some((Waiter::Test(_), _)) => {}
-            Some((Waiter::Joiner { .. } | Waiter::Operator | Waiter::Service(_), _)) | None => {}
+            Some((Waiter::Joiner { .. } | Waiter::Operator | Waiter::Nobody, _))
+            | Some((Waiter::Service(_), _)) | None => {}
         }
     }
 

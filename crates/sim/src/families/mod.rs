@@ -8,3 +8,4 @@ pub mod networks;
 pub(crate) mod preference;
 pub(crate) mod splits;
 pub(crate) mod unsure;
+pub(crate) mod upgrade;

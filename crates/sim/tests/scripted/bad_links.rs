@@ -19,11 +19,8 @@ fn is_ready(world: &mut World, host: HostNumber) -> bool {
 
 #[test]
 fn one_way_cut_costs_a_pause_and_no_error() {
-    // Without echoes, only a link that goes down is noticed.
-    for (hosts, level, is_stuck) in [(3, 4, true), (5, 4, true), (5, 4, false), (3, 3, false)] {
-        let mut scenario = quiet(hosts, 6);
-        scenario.formats.max = level;
-        let mut world = start(scenario);
+    for (hosts, is_stuck) in [(3, true), (5, true), (5, false), (3, false)] {
+        let mut world = start(quiet(hosts, 6));
         for cut in [(0, 1), (2, 0), (1, hosts - 1)] {
             world.network.cut(cut.0, cut.1);
             if !is_stuck {

@@ -352,13 +352,3 @@ fn operator_moves_all_leaders_with_one_shard_or_with_a_preference() {
     let refusal = format!("{:?}", ask(&mut world, move_to(next)));
     assert!(refusal.contains("prefer-leaders"), "{refusal}");
 }
-
-#[test]
-fn setting_needs_format_level_6() {
-    let mut scenario = quiet(1, 1);
-    scenario.formats.max = 5;
-    let mut world = start(scenario);
-    let reply = ask(&mut world, AdminAction::SetShards { minimum: 1 });
-    assert!(format!("{reply:?}").contains("needs format level 6"), "{reply:?}");
-    assert!(!status(&mut world).expect("a status").compact);
-}

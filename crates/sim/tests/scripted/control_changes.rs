@@ -14,10 +14,8 @@ use std::time::Duration;
 
 const HOSTS: usize = 8;
 
-fn cluster(level: u32) -> World {
-    let mut scenario = quiet(HOSTS, 3);
-    scenario.formats.max = level;
-    start(scenario)
+fn cluster() -> World {
+    start(quiet(HOSTS, 3))
 }
 
 fn copies(world: &mut World) -> Vec<ControlState> {
@@ -93,25 +91,27 @@ fn change_under_faults(world: &mut World, rate: u64) {
 
 #[test]
 fn copies_follow_the_leader_before_during_and_after_an_upgrade() {
-    let mut world = cluster(1);
+    let mut scenario = quiet(HOSTS, 3);
+    scenario.formats.max = 6;
+    let mut world = start(scenario);
     change_under_faults(&mut world, 10);
     let (voters, others) = roles(&mut world);
-    for (id, record) in converge(&mut world, |control| control.format_level == 1).members() {
+    for (id, record) in converge(&mut world, |control| control.format_level == 6).members() {
         let mut profile = record.profile.clone();
-        profile.formats.max = 2;
-        profile.data_format = 2;
+        profile.formats.max = 7;
+        profile.data_format = 7;
         let join = JoinRequest { id, profile, replace: false, token: None };
         insist(&mut world, others[0], &Request::Join(join));
     }
-    world.scenario.formats.max = 2;
-    // These two return at level 1 to a cluster at level 2.
+    world.scenario.formats.max = 7;
+    // These two return at level 6 to a cluster at level 7.
     let away = [voters[0], others[1]];
     for host in away {
         world.kill(host, true);
     }
     world.loss = (world.now + seconds(8), 200);
     operate(&mut world, others[0], AdminAction::FinishUpgrade { is_held: false });
-    converge(&mut world, |control| control.format_level == 2);
+    converge(&mut world, |control| control.format_level == 7);
     for host in away {
         restart(&mut world, host, Duration::ZERO);
     }
@@ -120,29 +120,27 @@ fn copies_follow_the_leader_before_during_and_after_an_upgrade() {
 
 #[test]
 fn copies_follow_a_recovered_control_group() {
-    for level in [1, 2, 3] {
-        let mut world = cluster(level);
-        let (voters, others) = roles(&mut world);
-        for host in &voters[..3] {
-            world.kill(*host, true);
-        }
-        run_for(&mut world, seconds(4));
-        let review = operate(&mut world, others[0], AdminAction::Recover { plan: None });
-        let review: serde_json::Value = serde_json::from_slice(&review.body).expect("JSON");
-        let plan = review["plan"].as_str().map(str::to_owned);
-        // At the same index, the new replicas can have other data than the old ones.
-        world.hashes = Default::default();
-        world.loss = (world.now + seconds(5), 300);
-        operate(&mut world, others[0], AdminAction::Recover { plan });
-        set_rate(&mut world, others[1], 10);
-        let control = converge(&mut world, |control| control.move_bytes_per_second == 10 << 20);
-        assert_eq!(control.members().count(), HOSTS - 3);
+    let mut world = cluster();
+    let (voters, others) = roles(&mut world);
+    for host in &voters[..3] {
+        world.kill(*host, true);
     }
+    run_for(&mut world, seconds(4));
+    let review = operate(&mut world, others[0], AdminAction::Recover { plan: None });
+    let review: serde_json::Value = serde_json::from_slice(&review.body).expect("JSON");
+    let plan = review["plan"].as_str().map(str::to_owned);
+    // At the same index, the new replicas can have other data than the old ones.
+    world.hashes = Default::default();
+    world.loss = (world.now + seconds(5), 300);
+    operate(&mut world, others[0], AdminAction::Recover { plan });
+    set_rate(&mut world, others[1], 10);
+    let control = converge(&mut world, |control| control.move_bytes_per_second == 10 << 20);
+    assert_eq!(control.members().count(), HOSTS - 3);
 }
 
 #[test]
 fn changes_arrive_before_the_next_report() {
-    let mut world = cluster(2);
+    let mut world = cluster();
     let (_, others) = roles(&mut world);
     for rate in 10..15 {
         set_rate(&mut world, 0, rate);
@@ -155,7 +153,7 @@ fn changes_arrive_before_the_next_report() {
 #[test]
 fn skipped_change_is_found() {
     let fault = PlantedFault::ControlChangeSkipped;
-    let mut world = cluster(2);
+    let mut world = cluster();
     let (voters, others) = roles(&mut world);
     world.kill(others[0], false);
     set_rate(&mut world, voters[0], 10);

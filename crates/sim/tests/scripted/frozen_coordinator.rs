@@ -6,14 +6,15 @@ use bytes::Bytes;
 use flotilla_protocol::admin::AdminAction;
 use flotilla_protocol::request::{Reply, Request};
 use flotilla_types::PlantedFault;
+use std::time::Duration;
 
 const COORDINATOR: usize = 3;
 
 /// The value of a key after one increment.
 fn count_after_freeze(plant: Option<PlantedFault>) -> Bytes {
     let mut scenario = quiet(4, 2);
-    // From level 3 on, sessions keep the votes too.
-    scenario.formats.max = 2;
+    // Otherwise the sessions would keep the votes too.
+    scenario.node.session_sweep_interval = Duration::from_millis(100);
     scenario.node.fault = plant;
     let mut world = start(scenario);
     world.request_as_operator(AdminAction::Drain { node: "n4".into() });

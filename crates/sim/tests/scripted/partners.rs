@@ -241,19 +241,3 @@ fn shard_is_not_down_if_the_reports_of_its_new_leader_are_cut_off() {
         assert_eq!((health.level, health.can_lose_nodes), (HealthLevel::Degraded, 0), "{health}");
     }
 }
-
-#[test]
-fn level_1_uses_no_new_message() {
-    let mut scenario = quiet(8, 1);
-    scenario.formats.max = 1;
-    let mut world = World::new(1, scenario, Lines::Kept);
-    world.healed = true;
-    traffic::settle(&mut world).expect("it settles");
-    freeze(&mut world, 7, seconds(2));
-    run_for(&mut world, seconds(3));
-    let was_sent = |name| world.trace.lines().iter().any(|line| line.contains(name));
-    assert!(was_sent(": Clock {"));
-    for name in [": Probe {", ": ClusterTime {", ": Unreachable("] {
-        assert!(!was_sent(name), "{name}");
-    }
-}

@@ -102,14 +102,6 @@ fn sentinels_name_the_first_preferred_node_that_serves() {
 }
 
 #[test]
-fn setting_needs_format_level_4() {
-    let mut scenario = quiet(1, 1);
-    scenario.formats.max = 3;
-    let reply = prefer(&mut start(scenario), &["n1"]);
-    assert!(format!("{reply:?}").contains("needs format level 4"), "{reply:?}");
-}
-
-#[test]
 fn setting_outlasts_a_recovery_without_the_named_nodes() {
     let mut world = gathered_on_n2();
     world.kill(1, true);

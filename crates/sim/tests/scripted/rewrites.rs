@@ -54,36 +54,33 @@ fn surplus_rewrites_wait_during_the_pause_of_a_backup() {
 }
 
 #[test]
-fn a_transaction_that_copies_too_much_is_refused_from_level_2() {
+fn a_transaction_that_copies_too_much_is_refused() {
     let key = |name: &'static str| Key::new(name).expect("short");
     let put = |name| Mutation::put(key(name), vec![0; 600 << 10]);
     let edit = Edit::SetDeadline { ttl: None, rules: Vec::new() };
     let rewrites = |name, count| vec![Mutation::edit(key(name), edit.clone()); count];
-    for level in [1, 2, 3] {
-        let mut scenario = quiet(3, 2);
-        scenario.formats.max = level;
-        // The limit is 1 MiB.
-        scenario.node.memory.total_bytes = 32 << 20;
-        let mut world = start(scenario);
-        let mut is_applied = |mutations: Vec<Mutation>| {
-            let transaction =
-                Transaction::of(mutations.into_iter().map(Operation::Write).collect());
-            match request(&mut world, 0, Request::Transaction(transaction.into()), seconds(10)) {
-                Some(Reply::Transaction(_)) => true,
-                Some(Reply::Failed(failure)) if failure.detail.contains("--memory-bytes") => {
-                    assert_eq!(failure.outcome, Outcome::NotApplied);
-                    false
-                }
-                reply => panic!("{reply:?}"),
+    let mut scenario = quiet(3, 2);
+    // The limit is 1 MiB.
+    scenario.node.memory.total_bytes = 32 << 20;
+    let mut world = start(scenario);
+    let mut is_applied = |mutations: Vec<Mutation>| {
+        let transaction =
+            Transaction::of(mutations.into_iter().map(Operation::Write).collect());
+        match request(&mut world, 0, Request::Transaction(transaction.into()), seconds(10)) {
+            Some(Reply::Transaction(_)) => true,
+            Some(Reply::Failed(failure)) if failure.detail.contains("--memory-bytes") => {
+                assert_eq!(failure.outcome, Outcome::NotApplied);
+                false
             }
-        };
-        // The keys `a` and `b` are in different shards.
-        assert!(is_applied(vec![put("a")]));
-        assert_eq!(is_applied(rewrites("a", 3)), level == 1);
-        assert_eq!(is_applied([vec![put("b")], rewrites("b", 3)].concat()), level == 1);
-        assert_eq!(is_applied([vec![put("b")], rewrites("a", 3)].concat()), level == 1);
-        assert!(is_applied(rewrites("a", 2)));
-        let other = request(&mut world, 0, Request::Get { key: key("b") }, seconds(10));
-        assert_eq!(other == Some(Reply::Absent), level >= 2);
-    }
+            reply => panic!("{reply:?}"),
+        }
+    };
+    // The keys `a` and `b` are in different shards.
+    assert!(is_applied(vec![put("a")]));
+    assert!(!is_applied(rewrites("a", 3)));
+    assert!(!is_applied([vec![put("b")], rewrites("b", 3)].concat()));
+    assert!(!is_applied([vec![put("b")], rewrites("a", 3)].concat()));
+    assert!(is_applied(rewrites("a", 2)));
+    let other = request(&mut world, 0, Request::Get { key: key("b") }, seconds(10));
+    assert_eq!(other, Some(Reply::Absent));
 }

@@ -36,22 +36,6 @@ fn unanswered_call_has_an_unknown_outcome_only_if_it_may_write() {
 }
 
 #[test]
-fn without_sessions_only_a_call_without_writes_is_sent_to_the_next_leader() {
-    let mut scenario = quiet(3, 1);
-    scenario.formats.max = 2;
-    let mut world = start(scenario);
-    let leader = leader(&world, GROUP).expect("a leader");
-    let client = (leader + 1) % 3;
-    let [write, read] = [true, false].map(|may| send(&mut world, client, call(may), seconds(9)));
-    run_for(&mut world, seconds(1));
-    world.kill(leader, false);
-    run_for(&mut world, seconds(2));
-    let Some(Reply::Failed(failure)) = write.take() else { panic!("no failure") };
-    assert_eq!(failure.outcome, Outcome::Unknown);
-    assert_eq!(read.take(), None);
-}
-
-#[test]
 fn question_does_not_wait_for_a_dead_node() {
     let mut world = start(quiet(3, 1));
     assert_eq!(ask(&mut world), (3, 0));
@@ -59,17 +43,4 @@ fn question_does_not_wait_for_a_dead_node() {
     let began = world.now;
     assert_eq!(ask(&mut world), (2, 1));
     assert!(world.now.since(began) < seconds(1));
-}
-
-#[test]
-fn no_call_or_question_leaves_a_node_before_the_upgrade() {
-    let mut scenario = quiet(3, 1);
-    scenario.formats.max = 1;
-    let mut world = start(scenario);
-    assert_eq!(ask(&mut world), (1, 2));
-    let Some(Reply::Failed(failure)) = request(&mut world, 0, call(true), seconds(1)) else {
-        panic!("no failure")
-    };
-    assert_eq!(failure.outcome, Outcome::NotApplied);
-    assert!(failure.detail.contains("finish-upgrade"), "{}", failure.detail);
 }

@@ -275,33 +275,29 @@ async fn pop_jobs(client: Client, jobs: Rc<RefCell<Jobs>>) {
 /// The pops are woken by their second key, and have their tickets with the first.
 #[test]
 fn pops_at_a_home_take_each_job_once_when_any_node_dies() {
-    for format_level in [5, 6] {
-        for (victim, extra_commits) in (0..HOSTS).flat_map(|host| [(host, 0), (host, 3)]) {
-            let mut scenario = timed(HOSTS, 6);
-            scenario.formats.max = format_level;
-            let mut world = start_with_executors(1, scenario);
-            let jobs = Rc::<RefCell<Jobs>>::default();
-            let hosts = (0..HOSTS).filter(|host| *host != victim);
-            for (number, host) in hosts.cycle().take(8).enumerate() {
-                let [of_producer, of_worker] = [Rc::clone(&jobs), Rc::clone(&jobs)];
-                world.add_client(host, async move |one| push_jobs(one, number, of_producer).await);
-                world.add_client(host, async move |one| pop_jobs(one, of_worker).await);
-            }
-            run_for(&mut world, (WARM_UP_COMMITS + extra_commits) * COMMIT);
-            world.kill(victim, false);
-            let pushed_min = jobs.borrow().pushed.len() + 100;
-            let deadline = world.now + seconds(10);
-            while jobs.borrow().pushed.len() < pushed_min {
-                assert!(world.now < deadline, "the queue continues without host {victim}");
-                run_for(&mut world, 10 * COMMIT);
-            }
-            jobs.borrow_mut().is_ending = true;
-            run_for(&mut world, seconds(5));
-
-            let Jobs { mut pushed, mut popped, .. } = jobs.take();
-            pushed.sort();
-            popped.sort();
-            assert_eq!(popped, pushed, "level {format_level}, without host {victim}");
+    for (victim, extra_commits) in (0..HOSTS).flat_map(|host| [(host, 0), (host, 3)]) {
+        let mut world = start_with_executors(1, timed(HOSTS, 6));
+        let jobs = Rc::<RefCell<Jobs>>::default();
+        let hosts = (0..HOSTS).filter(|host| *host != victim);
+        for (number, host) in hosts.cycle().take(8).enumerate() {
+            let [of_producer, of_worker] = [Rc::clone(&jobs), Rc::clone(&jobs)];
+            world.add_client(host, async move |one| push_jobs(one, number, of_producer).await);
+            world.add_client(host, async move |one| pop_jobs(one, of_worker).await);
         }
+        run_for(&mut world, (WARM_UP_COMMITS + extra_commits) * COMMIT);
+        world.kill(victim, false);
+        let pushed_min = jobs.borrow().pushed.len() + 100;
+        let deadline = world.now + seconds(10);
+        while jobs.borrow().pushed.len() < pushed_min {
+            assert!(world.now < deadline, "the queue continues without host {victim}");
+            run_for(&mut world, 10 * COMMIT);
+        }
+        jobs.borrow_mut().is_ending = true;
+        run_for(&mut world, seconds(5));
+
+        let Jobs { mut pushed, mut popped, .. } = jobs.take();
+        pushed.sort();
+        popped.sort();
+        assert_eq!(popped, pushed, "without host {victim}");
     }
 }

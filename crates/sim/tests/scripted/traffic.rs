@@ -3,7 +3,7 @@
 use flotilla_sim::traffic::measure;
 
 fn assert_scales_to(nodes: u32) {
-    let [small, large] = [6, nodes].map(|nodes| measure(nodes, 2, 1).expect("it runs"));
+    let [small, large] = [6, nodes].map(|nodes| measure(nodes, 1).expect("it runs"));
     assert!(small.median.messages > 0.0, "{small:?}");
     assert!(large.median.messages <= 1.5 * small.median.messages, "{small:?}, {large:?}");
     assert!(large.median.bytes <= 1.5 * small.median.bytes, "{small:?}, {large:?}");

@@ -357,7 +357,7 @@ fn intact_keys_of_two_damaged_voters_can_be_saved_after_a_recovery() {
 #[test]
 fn second_voter_begins_with_the_end_of_an_upgrade_and_needs_several_replicas() {
     for replicas in [1, 2, 3] {
-        let formats = Formats { min: 1, max: 6 };
+        let formats = Formats { min: 6, max: 6 };
         let mut world = two_nodes(1, Scenario { replicas, formats, ..quiet(2, 2) });
         run_for(&mut world, seconds(10));
         let pause = AdminAction::SetRebalancing { paused: Some(true), bytes_per_second: None };

@@ -207,28 +207,8 @@ fn recovery_ends_the_wait_for_a_voter_that_has_lost_its_replica() {
 }
 
 #[test]
-fn all_detections_begin_when_the_level_rises() {
-    let mut scenario = quiet(3, 1);
-    scenario.formats.max = 2;
-    let mut world = start(scenario);
-    restart_as_copy(&mut world, 0);
-    assert!(!world.has_unsure_replicas());
-    run_for(&mut world, seconds(10));
-    assert!(!world.hosts[0].running().expect("it runs").log.has_sector_checksums());
-
-    let before_upgrade = world.take_image(0);
-    world.scenario.formats.max = 3;
-    let (control, _) = verdict::desired(&world).expect("a control leader");
-    for (id, record) in control.members() {
-        let mut profile = record.profile.clone();
-        profile.formats.max = 3;
-        profile.data_format = 3;
-        let join = JoinRequest { id, profile, replace: false, token: None };
-        request(&mut world, 0, Request::Join(join), seconds(5));
-    }
-    run_for(&mut world, seconds(2));
-    operate(&mut world, 0, AdminAction::FinishUpgrade { is_held: false });
-    run_for(&mut world, seconds(5));
+fn restored_disk_copied_files_and_damage_are_detected_in_turn() {
+    let mut world = start(quiet(3, 1));
     let image = world.take_image(0);
     put(&mut world, 0);
     run_for(&mut world, seconds(1));
@@ -242,17 +222,6 @@ fn all_detections_begin_when_the_level_rises() {
     world.damage_last_batch(2);
     world.start(2);
     assert_is_unsure_for_a_while(&mut world);
-
-    // No peer remembers the end of its log.
-    for host in 0..3 {
-        world.kill(host, true);
-    }
-    world.start(1);
-    world.start(2);
-    world.restore_image(0, before_upgrade);
-    world.repeats.clear();
-    world.start(0);
-    assert!(world.run_until_true(seconds(5), World::has_unsure_replicas), "{:?}", world.violation);
 }
 
 #[track_caller]
