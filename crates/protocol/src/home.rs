@@ -109,7 +109,7 @@ mod tests {
         for (encoded, expected) in [
             (borsh::to_vec(&ShardRead::Peek(Part::default())), [&[16], &part[..]].concat()),
             (
-                borsh::to_vec(&ShardRead::ReserveByAge(reserve)),
+                borsh::to_vec(&ShardRead::Reserve(reserve)),
                 [&[14], &age[..], &age, &[1], &part].concat(),
             ),
             (borsh::to_vec(&ShardRead::OfferHome(home(2, &[3]))), [&[15], &bytes[..]].concat()),

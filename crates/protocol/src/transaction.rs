@@ -19,7 +19,7 @@ use flotilla_types::wire::{DecodeError, Reader, Write};
 use flotilla_types::{GroupId, Key, NodeId, OperationResult, Slots, Transaction};
 use std::time::Duration;
 
-/// Before `Feature::Ages`, the longest wait of a transaction with locks in lower shards. Their
+/// The longest wait of a transaction with locks in lower shards. Their
 /// leaders abort it after 5 s, and with it the older attempts of its node in the same shard.
 pub const WAIT_WITH_LOCKS_MAX: Duration = Duration::from_secs(3);
 
@@ -73,8 +73,8 @@ pub struct Prepare {
     pub id: TransactionId,
     pub participants: Vec<GroupId>,
     pub part: Part,
-    /// Whether it waits for locks. Otherwise, it is refused. Only set before `Feature::Ages`.
-    pub may_wait: bool,
+    /// Has no effect. Old log entries can have it set.
+    pub unused: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
@@ -84,41 +84,40 @@ pub enum Decision {
 }
 
 /// A request to the leader of a shard that needs no log entry.
+///
+/// The numbers 1 and 9 are retired.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+#[borsh(use_discriminant = true)]
+#[repr(u8)]
 pub enum ShardRead {
     /// Reads a part at one moment. The reply has no vote if its stamp is `known`.
     Part {
         part: Part,
         known: Option<u128>,
-    },
-    /// The number of keys in database 0, if the shard has exactly these slots.
-    Count(Slots),
+    } = 0,
     /// Gives the position of a scan a number below 2^[`CURSOR_BITS`]. It lasts for a while, and
     /// only with this leader.
-    SaveCursor(Slots, Key),
-    LoadCursor(u64),
+    SaveCursor(Slots, Key) = 2,
+    LoadCursor(u64) = 3,
     /// Fails unless the shard has these slots.
-    State(Slots),
-    List(ListRequest),
-    Watch(WatchRequest),
-    Page(PageRequest),
+    State(Slots) = 4,
+    List(ListRequest) = 5,
+    Watch(WatchRequest) = 6,
+    Page(PageRequest) = 7,
     /// The sizes of some rows after this key.
-    Sizes(Option<Key>),
-    /// Reserves the keys of a part, and then reads it without a leadership check.
-    Reserve(ReservationId, Part),
-    Release(ReservationId),
-    /// Like `Count`, for all databases.
-    Counts(Slots),
-    Deadlines(DeadlineRequest),
+    Sizes(Option<Key>) = 8,
+    Release(ReservationId) = 10,
+    /// The number of keys in each database, if the shard has exactly these slots.
+    Counts(Slots) = 11,
+    Deadlines(DeadlineRequest) = 12,
     /// Restarts the time of a reservation.
-    Renew(ReservationId),
-    /// Replaces `Reserve`.
-    ReserveByAge(Reserve),
+    Renew(ReservationId) = 13,
+    Reserve(Reserve) = 14,
     /// The leader shortens the life of a new home.
-    OfferHome(HomeOfKeys),
+    OfferHome(HomeOfKeys) = 15,
     /// Reads a part without a leadership check, for a run whose commit checks its rows.
-    Peek(Part),
-    Search(SearchRead),
+    Peek(Part) = 16,
+    Search(SearchRead) = 17,
 }
 
 /// Reserves the keys of a part. It passes younger work, and takes keys from younger reservations.
@@ -134,52 +133,54 @@ pub struct Reserve {
 /// With the 14 bits of a slot, a cursor still fits into a JavaScript number.
 pub const CURSOR_BITS: u32 = 39;
 
+/// The number 5 is retired.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+#[borsh(use_discriminant = true)]
+#[repr(u8)]
 pub enum ShardReply {
-    Prepared(Vote),
+    Prepared(Vote) = 0,
     Committed {
         succeeded: bool,
-    },
+    } = 1,
     /// The transaction is not prepared here, and will not be.
     Absent {
         floor: u64,
-    },
+    } = 2,
     /// If two reads have the same stamp, no key of the part changed between them.
     Read {
         stamp: u128,
         vote: Option<Vote>,
-    },
+    } = 3,
     /// Nothing was done, because the values in the results of a branch would have this many bytes.
-    NeedsSpace(u64),
-    Count(u64),
-    Cursor(u64),
-    Position(Option<(Slots, Key)>),
-    State(Box<ShardState>),
-    Listed(ListPage),
+    NeedsSpace(u64) = 4,
+    Cursor(u64) = 6,
+    Position(Option<(Slots, Key)>) = 7,
+    State(Box<ShardState>) = 8,
+    Listed(ListPage) = 9,
     /// In the order of the request.
-    Watched(Vec<Watched>),
+    Watched(Vec<Watched>) = 10,
     /// The state after a step of a restore.
-    Restored(Option<RestoreState>),
-    Page(Box<Page>),
+    Restored(Option<RestoreState>) = 11,
+    Page(Box<Page>) = 12,
     /// The slot and the bytes of each row, and the last key if more follow.
-    Sizes(Vec<(u16, u32)>, Option<Key>),
+    Sizes(Vec<(u16, u32)>, Option<Key>) = 13,
     /// After a recovery, the shard does not know how many of its rows belong to other shards.
-    Uncounted,
+    Uncounted = 14,
     /// Like [`ShardReply::Absent`], but the coordinator was removed. The shard may have committed
     /// the transaction and forgotten it.
-    Fenced,
-    Counts(Box<DatabaseCounts>),
-    Deadlines(Box<DeadlinePage>),
-    Settled(Settled),
+    Fenced = 15,
+    Counts(Box<DatabaseCounts>) = 16,
+    Deadlines(Box<DeadlinePage>) = 17,
+    Settled(Settled) = 18,
     /// Keys in their order, which may start over at the first key.
-    Candidates(Vec<Candidate>),
+    Candidates(Vec<Candidate>) = 19,
     /// With the leader's clock of ages.
-    Granted(Age),
+    Granted(Age) = 20,
     /// That clock, the home of the offered keys, and those that had one before.
-    Home(Age, Box<HomeOfKeys>),
-    Search(SearchReply),
+    Home(Age, Box<HomeOfKeys>) = 21,
+    Search(SearchReply) = 22,
     /// What the indexer has read. It does not leave its node.
-    IndexUpdates(Vec<IndexUpdate>),
+    IndexUpdates(Vec<IndexUpdate>) = 23,
 }
 
 /// Whether the checks of a part hold, and the results of each branch that may still run.
@@ -248,9 +249,7 @@ impl ShardRead {
     /// The reservation that it asks for.
     pub fn reservation(&self) -> Option<(ReservationId, &Part)> {
         match self {
-            ShardRead::Reserve(id, part) | ShardRead::ReserveByAge(Reserve { id, part, .. }) => {
-                Some((*id, part))
-            }
+            ShardRead::Reserve(Reserve { id, part, .. }) => Some((*id, part)),
             _ => None,
         }
     }
@@ -297,6 +296,14 @@ mod tests {
     use flotilla_types::{
         Change, Check, Condition, Edit, Expected, Mutation, Operation, RequestId, Timestamp, Ttl,
     };
+
+    #[test]
+    fn variants_behind_the_retired_ones_keep_their_numbers() {
+        let reads = [ShardRead::LoadCursor(1), ShardRead::Renew(ReservationId(1))];
+        assert_eq!(reads.map(|read| borsh::to_vec(&read).unwrap()[0]), [3, 13]);
+        let replies = [ShardReply::Cursor(1), ShardReply::Fenced];
+        assert_eq!(replies.map(|reply| borsh::to_vec(&reply).unwrap()[0]), [6, 15]);
+    }
 
     #[test]
     fn run_has_its_derived_encoding() {

@@ -118,8 +118,7 @@ impl World {
         let are_intact = self.hosts.iter_mut().all(|host| {
             host.flipped_rows.is_empty()
                 && host.running().is_some_and(|running| {
-                    running.node.stats().damaged == 0
-                        && running.log.has_sector_checksums()
+                    running.node.stats().damaged == 0 && running.log.has_sector_checksums()
                 })
         });
         let has_recent_loss = [self.disk_lost, self.removal_forced]

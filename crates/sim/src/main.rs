@@ -287,14 +287,13 @@ fn run_traffic(sizes: &[u32], seed: u64) -> ExitCode {
     println!("nodes       messages          bytes         frames      messages/s   bytes per node");
     let mut first = None;
     for nodes in sizes {
-        let Traffic { median, max, change_bytes_per_node } =
-            match traffic::measure(*nodes, seed) {
-                Ok(traffic) => traffic,
-                Err(detail) => {
-                    eprintln!("{nodes} nodes FAILED: {detail}");
-                    return ExitCode::FAILURE;
-                }
-            };
+        let Traffic { median, max, change_bytes_per_node } = match traffic::measure(*nodes, seed) {
+            Ok(traffic) => traffic,
+            Err(detail) => {
+                eprintln!("{nodes} nodes FAILED: {detail}");
+                return ExitCode::FAILURE;
+            }
+        };
         let first = *first.get_or_insert(median);
         let cell = |rate: f64, base: f64| format!("{rate:.0} ({:.2})", rate / base);
         println!(

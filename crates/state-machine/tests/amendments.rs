@@ -111,7 +111,7 @@ fn amendments_have_the_results_rows_and_changes_of_patches() {
             let part = part(operations);
             let id = TransactionId { coordinator: NodeId(1), run: 1, number };
             let steps = if is_prepared {
-                let prepare = Prepare { id, participants: Vec::new(), part, may_wait: false };
+                let prepare = Prepare { id, participants: Vec::new(), part, unused: false };
                 let commit = Some(Decision::Commit { succeeded: true });
                 vec![ShardWrite::Prepare(prepare), ShardWrite::Resolve(id, commit)]
             } else {

@@ -37,7 +37,7 @@ fn key_stays_while_a_transaction_holds_it() {
         id: TransactionId { coordinator: NodeId(1), run: 1, number: 1 },
         participants: vec![GroupId(3), GroupId(4)],
         part: Part { transaction: Transaction::of(vec![Operation::Write(put)]), ..Part::default() },
-        may_wait: false,
+        unused: false,
     };
     shard.apply(|batch| batch.push_step(&ShardWrite::Prepare(prepare)));
     assert!(!evict(&mut shard, 1, 1));

@@ -159,7 +159,7 @@ fn one_locked_key_refuses_all_puts_of_its_batch() {
         id: TransactionId { coordinator: NodeId(1), run: 1, number: 1 },
         participants: vec![REPLICA.group, GroupId(4)],
         part: Part { transaction: Transaction::of(vec![write]), ..Part::default() },
-        may_wait: false,
+        unused: false,
     });
     apply(&mut applier, vec![entry(1, |batch| assert!(batch.push_step(&prepare)))]);
 

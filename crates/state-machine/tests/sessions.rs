@@ -199,7 +199,7 @@ fn prepared_call_is_settled_by_the_end_of_its_transaction() {
         };
         let part = part(vec![put("a", 1), Operation::Keep(Box::new(kept))]);
         let id = TransactionId { coordinator: NodeId(2), run: 1, number: 1 };
-        let prepare = Prepare { id, participants: Vec::new(), part: part.clone(), may_wait: false };
+        let prepare = Prepare { id, participants: Vec::new(), part: part.clone(), unused: false };
         shard.apply(None, &ShardWrite::Prepare(prepare));
         assert_eq!(shard.settle(ticket), None);
         shard.apply(None, &ShardWrite::Resolve(id, Some(decision)));

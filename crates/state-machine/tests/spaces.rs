@@ -9,9 +9,9 @@ use flotilla_protocol::counts::{KeyCount, Size};
 use flotilla_protocol::request::Reply;
 use flotilla_protocol::transaction::{Part, ShardWrite};
 use flotilla_protocol::watch::{Filter, Spaces};
+use flotilla_state_machine::apply::earlier::in_format;
 use flotilla_state_machine::maintenance::check::RowCheck;
 use flotilla_state_machine::read::key::get_at;
-use flotilla_state_machine::apply::earlier::in_format;
 use flotilla_state_machine::{
     Applier, GroupApplied, GroupApply, MutationBatch, ReplicaState, SnapshotReader,
 };

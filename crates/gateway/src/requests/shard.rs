@@ -45,7 +45,7 @@ pub fn reserve(
     bytes_max: u32,
 ) -> TypedRequest<LimitedRows> {
     let part = gets(keys, bytes_max);
-    let reserve = ShardRead::ReserveByAge(Reserve { id, age, needs_rows: true, part });
+    let reserve = ShardRead::Reserve(Reserve { id, age, needs_rows: true, part });
     TypedRequest::new(read(shard, reserve), limited_rows)
 }
 

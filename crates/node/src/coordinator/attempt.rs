@@ -206,7 +206,12 @@ impl Attempt {
                     participant.contact = Contact::Preparing;
                     let participants = client.groups.clone();
                     let step = client.parts[at].share(|part| {
-                        ShardWrite::Prepare(Prepare { id: self.id, participants, part, may_wait: false })
+                        ShardWrite::Prepare(Prepare {
+                            id: self.id,
+                            participants,
+                            part,
+                            unused: false,
+                        })
                     });
                     // The rest of the time is for a query.
                     let expires = now + (client.waiter.expires - now) * 9 / 10;

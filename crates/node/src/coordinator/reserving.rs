@@ -68,7 +68,7 @@ impl Coordinator {
         for (at, (group, part)) in client.groups.iter().zip(&client.parts).enumerate() {
             let heads = part.transaction.keys().cloned().map(Operation::Head).collect();
             let part = Part { transaction: Transaction::of(heads), ..Part::default() };
-            let reserve = ShardRead::ReserveByAge(Reserve { id, age, needs_rows: false, part });
+            let reserve = ShardRead::Reserve(Reserve { id, age, needs_rows: false, part });
             client.send(task, at, Request::ReadShard(*group, Arc::new(reserve)), expires, turn);
         }
         let missing = client.groups.len();

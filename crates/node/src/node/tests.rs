@@ -372,7 +372,10 @@ fn join_token_expires_although_the_own_clock_is_slow() {
             node.handle(
                 Event::Messages {
                     from,
-                    messages: vec![PeerMessage::Heartbeat(Heartbeat { wall: Timestamp(wall), ..Heartbeat::default() })],
+                    messages: vec![PeerMessage::Heartbeat(Heartbeat {
+                        wall: Timestamp(wall),
+                        ..Heartbeat::default()
+                    })],
                 },
                 at(0),
             );

@@ -111,8 +111,7 @@ impl Node {
         }
         shards.measure_load(cx);
         shards.note_free_bytes(figures.disk_free_bytes);
-        let sentinel =
-            self.sentinel.clone();
+        let sentinel = self.sentinel.clone();
         let mut report = Report { figures: figures.clone(), sentinel, ..shards.report(cx) };
         report.shutting_down |= !self.has_clients && cx.control.awaits_removal(cx.me);
         let encoded = report.encode();

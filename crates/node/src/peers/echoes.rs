@@ -44,12 +44,7 @@ impl Peers {
         PeerMessage::Heartbeat(Heartbeat { needs_reply: true, padding, ..self.echo(peer, now) })
     }
 
-    pub(super) fn heartbeat(
-        &mut self,
-        peer: NodeId,
-        needs_reply: bool,
-        now: Now,
-    ) -> PeerMessage {
+    pub(super) fn heartbeat(&mut self, peer: NodeId, needs_reply: bool, now: Now) -> PeerMessage {
         PeerMessage::Heartbeat(Heartbeat { needs_reply, ..self.echo(peer, now) })
     }
 
@@ -130,12 +125,7 @@ mod tests {
         // No heartbeat arrives, but until second 20, parts of a large value do.
         two.note_heard(IDS[0], at(20).instant);
         for (seconds, since) in [(20, None), (21, Some(at(20).instant))] {
-            receive(
-                &mut one,
-                IDS[1],
-                two.heartbeat(IDS[0], false, at(seconds)),
-                seconds,
-            );
+            receive(&mut one, IDS[1], two.heartbeat(IDS[0], false, at(seconds)), seconds);
             assert_eq!(one.unreachable_since(IDS[1], at(seconds).instant), since);
         }
     }

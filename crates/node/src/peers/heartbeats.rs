@@ -72,11 +72,7 @@ impl Heartbeats {
 
 impl Peers {
     /// The control leader's answer to a report.
-    pub(crate) fn cluster_time(
-        &self,
-        report_at: Instant,
-        now: Now,
-    ) -> Option<PeerMessage> {
+    pub(crate) fn cluster_time(&self, report_at: Instant, now: Now) -> Option<PeerMessage> {
         let clocks = self.time.summary(now)?;
         Some(PeerMessage::ClusterTime { report_at, clocks })
     }
@@ -123,11 +119,7 @@ impl Peers {
 
     /// Asks all peers for a heartbeat at once.
     #[cold]
-    pub(crate) fn ask_for_clocks(
-        &mut self,
-        effects: &mut Effects,
-        now: Now,
-    ) {
+    pub(crate) fn ask_for_clocks(&mut self, effects: &mut Effects, now: Now) {
         for peer in self.linked() {
             effects.messages.push((peer, self.heartbeat(peer, true, now)));
         }
@@ -145,11 +137,7 @@ impl Peers {
 
     /// Notifies all peers of the members that this node does not reach. The control leader calls
     /// this with each tick, so that all nodes notice a failure when its partners do.
-    pub(crate) fn announce_unreachable(
-        &mut self,
-        effects: &mut Effects,
-        now: Instant,
-    ) {
+    pub(crate) fn announce_unreachable(&mut self, effects: &mut Effects, now: Instant) {
         let is_silent = |node: &NodeId| self.unreachable_for(*node, now) >= Some(SILENCE_MAX);
         let silent: IdSet<NodeId> = self.members.keys().copied().filter(is_silent).collect();
         let has_grown = !silent.is_subset(&self.heartbeats.listed);

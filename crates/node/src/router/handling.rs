@@ -113,7 +113,7 @@ impl Handling {
                 is_long_poll: true,
                 ..READ
             },
-            ShardRead::Reserve(..) | ShardRead::ReserveByAge(_) => Handling {
+            ShardRead::Reserve(_) => Handling {
                 without_leader: WithoutLeader::WaitsOnlyForLink,
                 leaves_silent_leader: true,
                 ..READ
@@ -126,7 +126,6 @@ impl Handling {
             | ShardRead::Sizes(_)
             | ShardRead::Page(_)
             | ShardRead::State(_)
-            | ShardRead::Count(_)
             | ShardRead::Counts(_)
             | ShardRead::SaveCursor(..)
             | ShardRead::LoadCursor(_)

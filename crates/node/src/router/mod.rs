@@ -243,8 +243,8 @@ impl Router {
         let LocalReplica { term, voter_term, .. } = local.replica_of(group).unwrap_or_default();
         let expires_in_ms = waiter.expires.saturating_since(cx.now.instant).as_millis() as u32;
         let handling = Handling::of(&request, &waiter.terms);
-        let needs_stamp = waiter.may_write
-            && (handling.changes_keys || matches!(request, Request::Admin(_)));
+        let needs_stamp =
+            waiter.may_write && (handling.changes_keys || matches!(request, Request::Admin(_)));
         let stamp = Stamp { sent_at: cx.now.instant, refusals: waiter.late_arrivals };
         let forward = Forward {
             id,

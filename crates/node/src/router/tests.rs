@@ -404,7 +404,7 @@ fn only_a_large_prepare_waits_for_a_full_link() {
             id: TransactionId { coordinator: NodeId(1), run: 1, number: 1 },
             participants: vec![SHARD.group],
             part: Part { transaction: Transaction::of(vec![put]), ..Part::default() },
-            may_wait: false,
+            unused: false,
         };
         let request = Request::WriteShard(SHARD.group, ShardWrite::Prepare(prepare).into());
         let waiter = Waiter::new(ReplyTo::Local(ReplyId(1)), at(60).instant);

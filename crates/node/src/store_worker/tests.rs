@@ -101,7 +101,7 @@ fn lookahead_lists_exactly_the_rows_that_jobs_read() {
         id: TransactionId { coordinator: NodeId(1), run: 1, number: 1 },
         participants: Vec::new(),
         part: part("a", Operation::Write(put("b", 1, 1))),
-        may_wait: false,
+        unused: false,
     };
     let copy = KeyChange {
         kind: ChangeKind::Create,

@@ -19,8 +19,7 @@ async fn connect(server: &Server) -> Client {
 #[test]
 fn string_that_came_and_went_through_another_node_stops_exec() {
     on_one_thread(async |directory| {
-        let (first, _) =
-            start_with(&directory.path().join("n1"), |_| ()).await;
+        let (first, _) = start_with(&directory.path().join("n1"), |_| ()).await;
         let joining = config(&directory.path().join("n2"), |settings| {
             settings.name = Some("second".to_owned());
             settings.join = Some(first.url());

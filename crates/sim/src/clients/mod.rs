@@ -213,7 +213,8 @@ impl World {
             Some((Waiter::StaleReader(read), _)) => self.finish_stale_read(read, None),
             Some((Waiter::Test(_), _)) => {}
             Some((Waiter::Joiner { .. } | Waiter::Operator | Waiter::Nobody, _))
-            | Some((Waiter::Service(_), _)) | None => {}
+            | Some((Waiter::Service(_), _))
+            | None => {}
         }
     }
 

@@ -139,7 +139,7 @@ fn reserved_key_of_one_pipeline_delays_no_other_for_long() {
         let transaction = Transaction::of(vec![Operation::Head(reserved.clone())]);
         let part = Part { transaction, ..Part::default() };
         let reserve = Reserve { id: ReservationId(1), age: Age(1), needs_rows: false, part };
-        let read = Arc::new(ShardRead::ReserveByAge(reserve));
+        let read = Arc::new(ShardRead::Reserve(reserve));
         driver::send(&mut world, 0, Request::ReadShard(ShardId(0).group(), read), seconds(1));
         run_for(&mut world, 5 * COMMIT);
         for _ in 0..rivals {

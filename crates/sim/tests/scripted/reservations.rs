@@ -24,12 +24,8 @@ fn key(shard: u32) -> Key {
 fn reserve(id: u64, key: &Key) -> Request {
     let transaction = Transaction::of(vec![Operation::Get(key.clone())]);
     let part = Part { transaction, fingerprint: 0, value_bytes_max: 100 };
-    let read = ShardRead::ReserveByAge(Reserve {
-        id: ReservationId(id),
-        age: Age(id),
-        needs_rows: true,
-        part,
-    });
+    let read =
+        ShardRead::Reserve(Reserve { id: ReservationId(id), age: Age(id), needs_rows: true, part });
     Request::ReadShard(shard_of(key, SHARDS).group(), Arc::new(read))
 }
 

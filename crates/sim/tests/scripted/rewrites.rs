@@ -64,8 +64,7 @@ fn a_transaction_that_copies_too_much_is_refused() {
     scenario.node.memory.total_bytes = 32 << 20;
     let mut world = start(scenario);
     let mut is_applied = |mutations: Vec<Mutation>| {
-        let transaction =
-            Transaction::of(mutations.into_iter().map(Operation::Write).collect());
+        let transaction = Transaction::of(mutations.into_iter().map(Operation::Write).collect());
         match request(&mut world, 0, Request::Transaction(transaction.into()), seconds(10)) {
             Some(Reply::Transaction(_)) => true,
             Some(Reply::Failed(failure)) if failure.detail.contains("--memory-bytes") => {

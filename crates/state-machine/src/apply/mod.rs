@@ -12,8 +12,8 @@
 //! - A store error stops the applier, because its memory is ahead of the store ([`ApplyError`]).
 
 pub mod changes;
-pub mod earlier;
 mod databases;
+pub mod earlier;
 pub(super) mod effort;
 pub(super) mod entry_applier;
 pub(super) mod expiry;

@@ -161,8 +161,8 @@ impl Mutations {
         let rules = Rules::of(format).ok_or(DecodeError::Invalid("entry format", format.into()))?;
         let clock = Timestamp(reader.u64("entry clock")?);
         let byte = if rules.has_limit_factor { reader.u8("limit factor")? } else { 1 };
-        let limit_factor =
-            LimitFactor::from_byte(byte).ok_or(DecodeError::Invalid("limit factor", byte.into()))?;
+        let limit_factor = LimitFactor::from_byte(byte)
+            .ok_or(DecodeError::Invalid("limit factor", byte.into()))?;
         Ok(Mutations { clock, reader, rewrite_limit: None, rules, limit_factor, ticket: None })
     }
 

@@ -252,7 +252,7 @@ mod tests {
         for (node, expected) in [(5, ShardReply::Fenced), (4, ShardReply::Absent { floor: 8 })] {
             let id = TransactionId { coordinator: NodeId(node), run: 6, number: 8 };
             let prepare =
-                Prepare { id, participants: Vec::new(), part: Part::default(), may_wait: false };
+                Prepare { id, participants: Vec::new(), part: Part::default(), unused: false };
             for step in [ShardWrite::Resolve(id, None), ShardWrite::Prepare(prepare)] {
                 let mut batch = MutationBatch::default();
                 batch.push_step(&step);

@@ -134,7 +134,7 @@ fn lost_vote_is_recovered_until_the_deadline_of_its_transaction() {
         id: TransactionId { coordinator: NodeId(1), run: 1, number: 1 },
         participants: vec![SHARD.group],
         part: Part { transaction: Transaction::of(vec![put]), ..Part::default() },
-        may_wait: false,
+        unused: false,
     };
     let request = Request::WriteShard(SHARD.group, Arc::new(ShardWrite::Prepare(prepare)));
     let lost = Reply::Failed(Failure::leader_changed());

@@ -96,8 +96,7 @@ impl Arrival {
                     let read = ShardRead::Part { part: part.clone(), known: None };
                     Arrival::Peek(ReadRequest(Request::ReadShard(group, read.into())))
                 }
-                ShardRead::Count(_) | ShardRead::Reserve(..) => Arrival::Misdirected,
-                ShardRead::ReserveByAge(_) => Arrival::Reserve(ReserveRequest(request)),
+                ShardRead::Reserve(_) => Arrival::Reserve(ReserveRequest(request)),
                 ShardRead::Search(_) => Arrival::Search(ReadRequest(request)),
                 ShardRead::Watch(watch) => Arrival::Watch(watch.clone()),
                 ShardRead::SaveCursor(slots, key) => {
@@ -220,9 +219,7 @@ impl ReadRequest {
             ShardRead::Counts(_) => Query::Counts,
             ShardRead::Peek(_)
             | ShardRead::Search(_)
-            | ShardRead::Count(_)
-            | ShardRead::Reserve(..)
-            | ShardRead::ReserveByAge(_)
+            | ShardRead::Reserve(_)
             | ShardRead::Watch(_)
             | ShardRead::SaveCursor(..)
             | ShardRead::LoadCursor(_)
@@ -241,7 +238,7 @@ impl ReserveRequest {
 
     /// Whether the leader reads the part once it has the keys.
     pub(super) fn needs_rows(&self) -> bool {
-        !matches!(self.0.shard_read(), Some(ShardRead::ReserveByAge(one)) if !one.needs_rows)
+        !matches!(self.0.shard_read(), Some(ShardRead::Reserve(one)) if !one.needs_rows)
     }
 }
 

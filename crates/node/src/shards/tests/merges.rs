@@ -323,7 +323,7 @@ fn locks_do_not_wait_long_for_merges() {
         let put = Operation::Write(Mutation::put(Key::new(key).expect("short"), "v"));
         let part = Part { transaction: Transaction::of(vec![put]), ..Part::default() };
         let participants = vec![SHARD.group];
-        step(ShardWrite::Prepare(Prepare { id: id(number), participants, part, may_wait: false }))
+        step(ShardWrite::Prepare(Prepare { id: id(number), participants, part, unused: false }))
     };
     let sweep = step(ShardWrite::Session(SessionStep::Sweep));
     for (earlier, refused, last_index) in [(vec![], 0, 4), (vec![put(1), sweep, put(1)], 2, 5)] {

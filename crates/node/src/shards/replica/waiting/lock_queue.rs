@@ -185,7 +185,7 @@ fn is_read_of_client(waiting: &Waiting) -> bool {
 }
 
 fn reservation_of(request: &Request) -> Option<&Reserve> {
-    if let ShardRead::ReserveByAge(reserve) = request.shard_read()? { Some(reserve) } else { None }
+    if let ShardRead::Reserve(reserve) = request.shard_read()? { Some(reserve) } else { None }
 }
 
 /// An attempt prepares in all shards at once, so it must not wait for undecided work.

@@ -59,7 +59,7 @@ fn id(number: u64) -> TransactionId {
 fn prepare(number: u64) -> Prepare {
     let transaction = Transaction::of(vec![Operation::Get(key())]);
     let part = Part { transaction, fingerprint: Default::default(), value_bytes_max: 0 };
-    Prepare { id: id(number), participants: Vec::new(), part, may_wait: false }
+    Prepare { id: id(number), participants: Vec::new(), part, unused: false }
 }
 
 impl Shard {

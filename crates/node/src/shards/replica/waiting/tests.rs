@@ -54,7 +54,7 @@ impl LoneLeader {
             id: TRANSACTION,
             participants: vec![SHARD.group],
             part: part(name),
-            may_wait: false,
+            unused: false,
         };
         self.replica.waiting.locks.note_prepared(&prepare, None, self.cx.now.instant);
     }
@@ -88,7 +88,7 @@ fn put(name: &str) -> Request {
 
 fn reserve(name: &str) -> Request {
     let reserve = Reserve { id: RESERVATION, age: Age(1), needs_rows: true, part: part(name) };
-    Request::ReadShard(SHARD.group, ShardRead::ReserveByAge(reserve).into())
+    Request::ReadShard(SHARD.group, ShardRead::Reserve(reserve).into())
 }
 
 /// It fills the lane of costly rewrites.
@@ -120,7 +120,7 @@ fn prepare_passes_a_decision_and_a_get_waits_for_one_holder() {
     let mut leader = LoneLeader::new();
     leader.lock("a");
     let id = TransactionId { number: 2, ..TRANSACTION };
-    let next = Prepare { id, participants: vec![SHARD.group], part: part("a"), may_wait: false };
+    let next = Prepare { id, participants: vec![SHARD.group], part: part("a"), unused: false };
     let step = |step| Request::WriteShard(SHARD.group, Arc::new(step));
     leader.admit(step(ShardWrite::Prepare(next.clone())));
     let replies = &leader.turn.effects.replies[..];
@@ -203,7 +203,7 @@ fn large_prepared_transaction_refuses_only_other_large_ones() {
             id: TransactionId { number, ..TRANSACTION },
             participants: vec![SHARD.group],
             part: Part { transaction: Transaction::of(vec![put]), ..Part::default() },
-            may_wait: false,
+            unused: false,
         }
     };
     let large = prepare(2, "b", 2 << 20);
@@ -224,7 +224,7 @@ fn large_prepared_transaction_refuses_only_other_large_ones() {
 fn second_of_takeover(before_apply: impl FnOnce(&mut LoneLeader, &Prepare)) -> Option<u64> {
     let mut leader = LoneLeader::new();
     let id = TransactionId { coordinator: NodeId(2), ..TRANSACTION };
-    let prepare = Prepare { id, participants: vec![SHARD.group], part: part("a"), may_wait: false };
+    let prepare = Prepare { id, participants: vec![SHARD.group], part: part("a"), unused: false };
     leader.cx.now = at(5);
     before_apply(&mut leader, &prepare);
     leader.replica.waiting.locks.note_prepared(&prepare, None, at(5).instant);
@@ -256,7 +256,7 @@ fn read_of_a_locked_key_waits_for_a_long_election_in_another_participant() {
     let record = test.cx.control.groups[&SHARD.group].clone();
     test.cx.control.groups.insert(leaderless, record);
     let participants = vec![SHARD.group, leaderless];
-    let prepare = Prepare { id: TRANSACTION, participants, part: part("a"), may_wait: false };
+    let prepare = Prepare { id: TRANSACTION, participants, part: part("a"), unused: false };
     test.shard().waiting.locks.note_prepared(&prepare, None, Instant::ZERO);
     let is_refused_at = |second| {
         test.hear_peers_at(second);
@@ -292,7 +292,7 @@ fn reservations_never_deadlock_and_the_oldest_never_waits() {
                 needs_rows: false,
                 part: part("a"),
             };
-            let request = Request::ReadShard(SHARD.group, ShardRead::ReserveByAge(reserve).into());
+            let request = Request::ReadShard(SHARD.group, ShardRead::Reserve(reserve).into());
             let waiter = Waiter::new(ReplyTo::Local(ReplyId(holder)), self::at(10).instant);
             let LoneLeader { replica, cx, turn } = &mut shards[at];
             replica.admit(
