@@ -1,4 +1,5 @@
 # Runs all checks for each change, and builds the packages for each tag of a release.
+# Once a day, it checks the dependencies against the advisories of RustSec.
 # This file is checked with actionlint, but has not run on a forge.
 name: ci
 
@@ -7,12 +8,15 @@ on:
     branches: [main]
     tags: ["v*"]
   pull_request:
+  schedule:
+    - cron: "17 5 * * *"
 
 permissions:
   contents: read
 
 jobs:
   check:
+    if: github.event_name != 'schedule'
     runs-on: ubuntu-latest
     # The checks need Debian's packages and root. They create network namespaces, mount file
     # systems and start a Docker daemon.
@@ -34,6 +38,19 @@ jobs:
         run: apt-get update -qq && apt-get install -y -qq python3-pip python3-venv
       - name: Run all checks
         run: git config --global --add safe.directory "$PWD" && .ci/run
+
+  # A new advisory appears without a commit, and must not block unrelated changes.
+  advisories:
+    if: github.event_name == 'schedule'
+    runs-on: ubuntu-latest
+    container: rust:1.100.1-bookworm
+    timeout-minutes: 20
+    steps:
+      - uses: actions/checkout@v7
+        with:
+          persist-credentials: false
+      - name: Check the advisories
+        run: cargo install --locked cargo-deny && cargo deny check advisories
 
   packages:
     if: github.ref_type == 'tag'
