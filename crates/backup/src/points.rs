@@ -50,6 +50,7 @@ pub(crate) fn parse_time(text: &str) -> Result<Timestamp, String> {
     ms.and_then(|ms| ms.try_into().ok()).map(Timestamp).ok_or_else(|| expected.to_owned())
 }
 
+/// A duration as in other flags, or in words, as `cluster status` prints it.
 fn parse_age(text: &str) -> Result<Duration, String> {
     let mut text = text.trim().to_owned();
     for word in ["second", "sec", "minute", "min", "hour", "hr", "day", "week"] {
@@ -62,27 +63,9 @@ fn parse_age(text: &str) -> Result<Duration, String> {
     parse_duration(&text)
 }
 
+/// RFC 3339, or RFC 2822, in which a single backup prints its point.
 fn parse_date(text: &str) -> Option<i64> {
-    // A restore prints its point like this.
-    if let Ok(time) = DateTime::parse_from_rfc2822(text) {
-        return Some(time.timestamp_millis());
-    }
-    let text = text
-        .to_ascii_uppercase()
-        .replace(',', ".")
-        .replace("+0000 UTC", "Z")
-        .replace("UTC", "Z")
-        .replace("GMT", "Z");
-    let formats = [
-        "%FT%T%.f %#z",
-        "%F %T%.f %#z",
-        "%FT%R %#z",
-        "%F %R %#z",
-        "%Y%m%dT%H%M%S%#z",
-        "%a %F %T %#z",
-        "%a %b %e %T %#z %Y",
-    ];
-    let time = formats.iter().find_map(|format| DateTime::parse_from_str(&text, format).ok())?;
+    let time = text.parse().or_else(|_| DateTime::parse_from_rfc2822(text)).ok()?;
     Some(time.timestamp_millis())
 }
 
@@ -161,14 +144,8 @@ mod tests {
     fn ordinary_forms_are_accepted() {
         for text in [
             "2026-12-29T15:05:00+0100",
-            "2026-12-29T14:05Z",
-            "2026-12-29 15:05 +01",
+            "2026-12-29T14:05:00Z",
             "2026-12-29 14:05:00 UTC",
-            "20261229T140500Z",
-            "Tue Dec 29 14:05:00 UTC 2026",
-            "Tue 2026-12-29 14:05:00 UTC",
-            "2026-12-29 14:05:00 +0000 UTC",
-            "2026-12-29T14:05:00,000+00:00",
             "Tue, 29 Dec 2026 14:05:00 GMT",
             "@1798553100",
         ] {
@@ -178,11 +155,16 @@ mod tests {
             ("10 minutes", 10),
             ("1h30m", 90),
             ("1 hour 5 min", 65),
+            ("120 s ", 2),
             ("2w", 20_160),
             ("336h0m0s", 20_160),
             ("60", 1),
         ] {
             assert_eq!(parse_age(text), Ok(Duration::from_mins(minutes)), "{text}");
+        }
+        for seconds in [0, 1, 5, 120, 7_200, 2 * 86_400, 21 * 86_400] {
+            let age = Duration::from_secs(seconds);
+            assert_eq!(parse_age(&HumanDuration(age).to_string()), Ok(age));
         }
         for text in ["1h30", "1 0m", "1 month", "1m1h", "1M"] {
             assert!(parse_age(text).is_err(), "{text}");
