@@ -4,12 +4,10 @@ use crate::backup::progress_bar;
 use crate::store::{S3, s3_path};
 use anyhow::Context;
 use bytes::Bytes;
-use flotilla_api::text::{BinaryFormat, DETECTION_BYTES};
 use flotilla_client::{Client, Method, Request};
 use flotilla_feed::Block;
-use flotilla_feed::BlockError;
 use flotilla_feed::{BlockReader, End, Limits};
-use flotilla_input::decompress;
+use flotilla_input::{decompress, refuse_redis_dump};
 use flotilla_types::Feature;
 use indicatif::ProgressBar;
 use std::cell::Cell;
@@ -50,22 +48,8 @@ impl Source {
     }
 
     fn new(input: impl Read + Send + 'static, bar: ProgressBar) -> anyhow::Result<Source> {
-        let mut rest =
-            decompress(Box::new(bar.wrap_read(input))).context("cannot read the backup")?;
-        let mut start = Vec::new();
-        rest.by_ref()
-            .take(DETECTION_BYTES as u64)
-            .read_to_end(&mut start)
-            .context("cannot read the backup")?;
-        // The values in a backup may look like anything.
-        let mut probe = BlockReader::default();
-        probe.push(&start);
-        if let (Err(BlockError::Foreign), Some(format)) =
-            (probe.next_block(), BinaryFormat::detect(&start))
-        {
-            anyhow::bail!("it is {format}, not a Flotilla backup: {}", format.next_step());
-        }
-        let bytes = Box::new(std::io::Cursor::new(start).chain(rest));
+        let bytes = decompress(Box::new(bar.wrap_read(input))).context("cannot read the backup")?;
+        let bytes = refuse_redis_dump(bytes)?;
         Ok(Source {
             bytes,
             reader: BlockReader::default(),
