@@ -1,10 +1,9 @@
-//! Reads certificates and private keys: DER, or PEM in any Unicode encoding.
+//! Reads certificates and private keys, in DER or PEM.
 //!
-//! An error says what the file is instead. It never includes the error of the PEM parser, which
-//! quotes the content.
+//! An error never includes that of the PEM parser, which quotes the content.
 
 use flotilla_api::secret::{self, Secret};
-use flotilla_api::text::{self, BYTE_ORDER_MARK};
+use flotilla_api::text::BYTE_ORDER_MARK;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::ParsedCertificate;
@@ -42,31 +41,15 @@ pub fn read(flag: &str, path: &Path) -> Result<Vec<u8>, String> {
 /// # Errors
 /// If the file has none, or is damaged.
 pub fn certificates(file: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
-    if is_der(file) {
-        let certificate = CertificateDer::from(file.to_vec());
-        if ParsedCertificate::try_from(&certificate).is_err() {
-            return Err("it is DER, but not an X.509 v3 certificate: convert a PKCS #12 file to \
-                        PEM with `openssl pkcs12 -nodes -in FILE`"
-                .to_owned());
-        }
-        return Ok(vec![certificate]);
+    let der = CertificateDer::from(file);
+    if ParsedCertificate::try_from(&der).is_ok() {
+        return Ok(vec![der.into_owned()]);
     }
-    let pem = pem_text(file)?;
-    let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
-    let reason = match certificates {
-        Ok(certificates) if !certificates.is_empty() => return Ok(certificates),
-        _ if pem.contains("BEGIN CERTIFICATE-") => DAMAGED,
-        _ if pem.contains("PRIVATE KEY-") => "it contains no certificate, but a private key",
-        _ if pem.contains("CERTIFICATE REQUEST-") => {
-            "it contains no certificate, but a request for one: use the file that the authority \
-             has issued"
-        }
-        _ if pem.contains("BEGIN PKCS7-") => {
-            "it is PKCS #7: convert it with `openssl pkcs7 -print_certs -in FILE`"
-        }
-        _ => "it contains no certificate: expected PEM or DER",
-    };
-    Err(reason.to_owned())
+    let pem = pem_text(file);
+    match CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<Vec<_>, _>>() {
+        Ok(certificates) if !certificates.is_empty() => Ok(certificates),
+        _ => Err("it has no certificate, or a damaged one: expected X.509 v3 in PEM or DER".into()),
+    }
 }
 
 /// The first private key of a file.
@@ -74,57 +57,19 @@ pub fn certificates(file: &[u8]) -> Result<Vec<CertificateDer<'static>>, String>
 /// # Errors
 /// If the file has none, or it is encrypted or damaged.
 pub fn private_key(file: &[u8]) -> Result<PrivateKeyDer<'static>, String> {
-    if is_der(file) {
-        let reason = match PrivateKeyDer::try_from(file) {
-            Ok(key) => return Ok(key.clone_key()),
-            Err(_) if certificates(file).is_ok() => "it has no private key, but a certificate",
-            Err(_) => {
-                "it is DER, but encrypted or not a private key: convert it to PEM with `openssl \
-                 pkey -in FILE`, or a PKCS #12 file with `openssl pkcs12 -nodes -in FILE`"
-            }
-        };
-        return Err(reason.to_owned());
+    if let Ok(key) = PrivateKeyDer::try_from(file) {
+        return Ok(key.clone_key());
     }
-    let pem = pem_text(file)?;
-    let is_encrypted = pem.contains("ENCRYPTED PRIVATE KEY-") || pem.contains("4,ENCRYPTED");
-    let reason = match PrivateKeyDer::from_pem_slice(pem.as_bytes()) {
-        Ok(key) => return Ok(key),
-        _ if is_encrypted => {
-            "the private key is encrypted: remove its password with `openssl pkey -in FILE -out \
-             NEW`"
-        }
-        _ if pem.contains("OPENSSH PRIVATE KEY-") => {
-            "it is an SSH key: use the private key of the certificate"
-        }
-        _ if pem.contains("PRIVATE KEY-") => DAMAGED,
-        _ if pem.contains("CERTIFICATE-") => "it has no private key, but a certificate",
-        _ if pem.contains("PUBLIC KEY-") => "it has no private key, but a public one",
-        _ => "it has no private key: expected PEM or DER",
-    };
-    Err(reason.to_owned())
+    PrivateKeyDer::from_pem_slice(pem_text(file).as_bytes()).map_err(|_| {
+        "it has no private key, or a damaged one: expected PEM or DER without a password".into()
+    })
 }
 
-const DAMAGED: &str =
-    "its PEM is damaged, or its line ends were replaced: copy the whole file again";
-
-/// DER starts with the tag of a sequence, and has bytes that text does not have.
-fn is_der(file: &[u8]) -> bool {
-    file.starts_with(&[0x30]) && file.contains(&0x02)
-}
-
-/// Removes indentation, as from YAML, and the byte order marks of concatenated files.
-fn pem_text(file: &[u8]) -> Result<String, String> {
-    let text = match text::decode(file) {
-        Ok(text) => text,
-        // Comments around the blocks may have any encoding.
-        Err(text::TextError::Invalid { encoding: text::Unicode::Utf8, .. }) => {
-            String::from_utf8_lossy(file)
-        }
-        Err(error) => return Err(error.to_string()),
-    };
-    if text.starts_with("LS0tLS1CRUdJTi") {
-        return Err("it is PEM in base64: decode it with `base64 -d`".to_owned());
-    }
+/// The parser silently skips a block that does not start its line. So this removes indentation, as
+/// from YAML, and the byte order marks of concatenated files.
+fn pem_text(file: &[u8]) -> String {
+    // Comments may have any encoding. Inside a block, the parser refuses a replaced character.
+    let (text, ..) = encoding_rs::UTF_8.decode(file);
     let lines: Vec<&str> = text.split(['\r', '\n', BYTE_ORDER_MARK]).map(str::trim).collect();
-    Ok(lines.join("\n") + "\n")
+    lines.join("\n")
 }

@@ -17,12 +17,6 @@ pub(super) fn check_cell(
     syntax: Syntax,
     options: &InputOptions,
 ) -> anyhow::Result<Option<&'static str>> {
-    if cell.text.contains('\0') {
-        bail!(
-            "a cell has a NUL character, from padding or a mix of encodings: remove it, or \
-             put binary data in key_b64 or value_b64"
-        );
-    }
     let is_text = matches!(field, Field::Key | Field::Value);
     if is_text && options.spaces.is_none() && cell.is_padded() {
         bail!(

@@ -27,7 +27,7 @@ pub(super) struct PartOrder(Option<Record>);
 pub(super) fn parse_db(json: &str) -> anyhow::Result<Space> {
     // pandas writes `3.0` if the column has gaps.
     let number = json.trim_matches('"');
-    parse_database(number.strip_suffix(".0").unwrap_or(number))
+    parse_database(number.trim_suffix(".0"))
         .map_err(|error| anyhow!("invalid `db`: {error}; give these keys another database"))
 }
 

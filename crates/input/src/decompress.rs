@@ -1,6 +1,5 @@
 //! Unpacks gzip, zstd, bzip2 and xz, also if several compressed files were concatenated.
 
-use flotilla_api::text::{BinaryFormat, DETECTION_BYTES};
 use ruzstd::decoding::errors::{FrameDecoderError, ReadFrameHeaderError};
 use ruzstd::decoding::{BlockDecodingStrategy, FrameDecoder};
 use std::io::{self, BufRead, BufReader, Cursor, ErrorKind, Read};
@@ -8,29 +7,66 @@ use std::io::{self, BufRead, BufReader, Cursor, ErrorKind, Read};
 /// The default limit of the `zstd` program, and the window of its `--long`.
 const ZSTD_WINDOW_BYTES_MAX: u64 = 128 << 20;
 
+/// This many bytes are enough to recognize a format by its magic number.
+pub(super) const MAGIC_BYTES: usize = 16;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Compression {
+    Gzip,
+    Zstd,
+    Bzip2,
+    Xz,
+    Zip,
+}
+
+impl Compression {
+    pub fn detect(start: &[u8]) -> Option<Compression> {
+        Some(match start {
+            [0x1f, 0x8b, ..] => Compression::Gzip,
+            // `pzstd` starts with a skippable frame.
+            [0x28, 0xb5, 0x2f, 0xfd, ..] | [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..] => Compression::Zstd,
+            [b'B', b'Z', b'h', _, block @ ..]
+                if block.starts_with(b"1AY&SY") || block.starts_with(b"\x17rE8P") =>
+            {
+                Compression::Bzip2
+            }
+            [0xfd, b'7', b'z', b'X', b'Z', 0, ..] => Compression::Xz,
+            [b'P', b'K', 3, 4, ..] | [b'P', b'K', 5, 6, ..] => Compression::Zip,
+            _ => return None,
+        })
+    }
+}
+
 /// The decompressed bytes, or the same bytes if they are not compressed.
 ///
 /// # Errors
-/// If the first bytes cannot be read.
-pub fn decompress(mut bytes: Box<dyn Read>) -> io::Result<Box<dyn Read>> {
-    let mut start = Vec::new();
-    bytes.by_ref().take(DETECTION_BYTES as u64).read_to_end(&mut start)?;
-    let format = BinaryFormat::detect(&start);
-    let bytes = BufReader::new(Cursor::new(start).chain(bytes));
-    let Some(format) = format else { return Ok(Box::new(bytes)) };
-    let decoder: Box<dyn Read> = match format {
-        BinaryFormat::Gzip => Box::new(flate2::bufread::MultiGzDecoder::new(bytes)),
-        BinaryFormat::Bzip2 => Box::new(bzip2::bufread::MultiBzDecoder::new(bytes)),
-        BinaryFormat::Xz => Box::new(lzma_rust2::XzReader::new(bytes, true)),
-        BinaryFormat::Zstd => Box::new(ZstdFrames::new(bytes)),
-        _ => return Ok(Box::new(bytes)),
+/// If the first bytes cannot be read, or start a ZIP archive, which cannot be read as a stream.
+pub fn decompress(bytes: Box<dyn Read>) -> io::Result<Box<dyn Read>> {
+    let (start, bytes) = peek(bytes)?;
+    let bytes = BufReader::new(bytes);
+    let (format, decoder): (_, Box<dyn Read>) = match Compression::detect(&start) {
+        None => return Ok(Box::new(bytes)),
+        Some(Compression::Gzip) => ("gzip", Box::new(flate2::bufread::MultiGzDecoder::new(bytes))),
+        Some(Compression::Bzip2) => ("bzip2", Box::new(bzip2::bufread::MultiBzDecoder::new(bytes))),
+        Some(Compression::Xz) => ("xz", Box::new(lzma_rust2::XzReader::new(bytes, true))),
+        Some(Compression::Zstd) => ("zstd", Box::new(ZstdFrames::new(bytes))),
+        Some(Compression::Zip) => {
+            return Err(io::Error::other("it is a ZIP archive: extract the file with `unzip`"));
+        }
     };
     Ok(Box::new(Decompressed { format, decoder }))
 }
 
+/// The first [`MAGIC_BYTES`], and a reader that still has all bytes.
+pub(super) fn peek(mut bytes: Box<dyn Read>) -> io::Result<(Vec<u8>, Box<dyn Read>)> {
+    let mut start = Vec::new();
+    bytes.by_ref().take(MAGIC_BYTES as u64).read_to_end(&mut start)?;
+    Ok((start.clone(), Box::new(Cursor::new(start).chain(bytes))))
+}
+
 /// Replaces the errors of a decoder, which describe its internals.
 struct Decompressed {
-    format: BinaryFormat,
+    format: &'static str,
     decoder: Box<dyn Read>,
 }
 
@@ -40,11 +76,8 @@ impl Read for Decompressed {
             if error.raw_os_error().is_some() {
                 return error;
             }
-            io::Error::other(format!(
-                "the {} is damaged or incomplete: copy it again, or {}",
-                self.format,
-                self.format.next_step()
-            ))
+            let format = self.format;
+            io::Error::other(format!("the {format} data is damaged or incomplete: copy it again"))
         })
     }
 }

@@ -169,7 +169,7 @@ impl Header {
         let header_line = self.line;
         for (start, _) in lines(&text.rest()[..offset]) {
             let row = self.syntax.split_row(&text.rest()[start..]).ok().flatten();
-            let cells = row.map(|(cells, _)| cells).unwrap_or_default();
+            let cells = row.map_or_default(|(cells, _)| cells);
             let has = |is_wanted| {
                 let cell = self.position(is_wanted).and_then(|column| cells.get(column));
                 cell.is_some_and(|cell| !cell.is_blank())

@@ -4,7 +4,6 @@
 //! record. So a document of any size needs the memory of one record.
 
 use crate::document;
-use crate::json_syntax::{advice, error_offset, stray_character_advice};
 use crate::object::{Dialect, Object, value_text};
 use crate::options::Format;
 use crate::record::{Draft, Field, Record, excerpt};
@@ -113,9 +112,6 @@ impl JsonReader {
         use Container::{Array, EtcdArray, EtcdResponse, Map, Top};
         while let Some(next) = text.skip_while(is_space)? {
             let line = text.line();
-            if let Some(advice) = stray_character_advice(next) {
-                bail!("line {line}: invalid JSON: {advice}");
-            }
             match (self.container, next) {
                 (_, ',') if self.needs_comma => self.enter(self.container, text),
                 (Array, ']') | (Map, '}') => self.return_to(Top, text),
@@ -410,13 +406,23 @@ fn is_cut(json: &str) -> bool {
     first_value::<IgnoredAny>(json).is_err_and(|error| error_offset(json, &error) == json.len())
 }
 
+/// The number of bytes that the parser has seen.
+fn error_offset(json: &str, error: &serde_json::Error) -> usize {
+    if error.is_eof() {
+        return json.len();
+    }
+    let earlier_lines = json.split_inclusive('\n').take(error.line().saturating_sub(1));
+    json.len().min(earlier_lines.map(str::len).sum::<usize>() + error.column())
+}
+
 /// Replaces the position in the window with the line of the input.
 fn describe(error: &serde_json::Error, text: &Text) -> anyhow::Error {
     let first = text.line();
     if error.is_eof() {
         return anyhow!("line {first}: the JSON object does not end: the input is incomplete");
     }
-    let reason = advice(text.rest(), error);
+    let message = error.to_string();
+    let reason = message.rsplit_once(" at line ").map_or(&*message, |(reason, _)| reason);
     match text.line_after(error_offset(text.rest(), error).saturating_sub(1)) {
         line if line == first => anyhow!("line {line}: invalid JSON: {reason}"),
         line => anyhow!("line {line}: invalid JSON in the object from line {first}: {reason}"),

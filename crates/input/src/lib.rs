@@ -2,7 +2,7 @@
 //! formats.
 //!
 //! A [`Source`] gives bytes, `decompress` unpacks them, `text` converts them to UTF-8, and `json`
-//! or `table` finds the records. Each step recognizes its input by the content, and streams it.
+//! or `table` finds the records. Each step streams its input.
 //! With `--documents`, `document` converts each whole record to a JSON document. `dump` and
 //! `lifetime` read the types and TTLs of other tools.
 //!
@@ -20,14 +20,12 @@ mod dump;
 mod header;
 mod index;
 mod json;
-pub mod json_syntax;
 mod lifetime;
 mod object;
 mod options;
 pub mod part;
 mod property;
 mod record;
-mod redis_commands;
 mod rows;
 mod source;
 mod table;
@@ -36,13 +34,13 @@ mod text;
 #[cfg(test)]
 mod tests;
 
-pub use decompress::decompress;
+pub use decompress::{Compression, decompress};
 pub use index::Index;
 pub use options::InputOptions;
 pub use record::Record;
-pub use source::{Source, read_at_most, refuse_redis_directory};
+pub use source::{Source, read_at_most, refuse_redis_directory, refuse_redis_dump};
 
-use anyhow::{anyhow, bail};
+use anyhow::bail;
 use collection::PartOrder;
 use document::SeenKeys;
 use flotilla_types::Space;
@@ -90,15 +88,14 @@ impl Records {
     /// # Errors
     /// If the input is not in a known format.
     pub fn open(bytes: Box<dyn Read>, options: &InputOptions) -> anyhow::Result<Records> {
-        let mut text = Text::new(decompress(bytes)?, options.encoding)?;
+        let (magic, bytes) = decompress::peek(refuse_redis_dump(decompress(bytes)?)?)?;
+        if magic.starts_with(&flotilla_feed::MAGIC) {
+            bail!("this is a backup, not an export: use `flotilla restore`");
+        }
+        let mut text = Text::new(bytes, options.encoding)?;
         text.skip_lines(options.skip_lines)?;
         let start = text.preview()?.trim_start();
-        if start.starts_with("```") {
-            bail!("it starts with a Markdown code fence: delete the lines with ```");
-        }
         let is_empty = start.is_empty();
-        let may_be_commands =
-            options.format.is_none() && redis_commands::starts_with_command(start);
         let is_table = match options.format {
             Some(format) => format == Format::Csv,
             None => options.describe_table() || !start.starts_with(['{', '[']),
@@ -115,16 +112,7 @@ impl Records {
             text.consume(text.rest().len());
             Reader::Empty
         } else if is_table {
-            let table = TableReader::open(&mut text, options, &mut warnings).map_err(|error| {
-                if !may_be_commands {
-                    return error;
-                }
-                anyhow!("{}; if it is a table, use --format csv", redis_commands::advice())
-            })?;
-            if may_be_commands && options.no_header {
-                warnings.add(options.skip_lines + 1, &redis_commands::advice());
-            }
-            Reader::Table(Box::new(table))
+            Reader::Table(Box::new(TableReader::open(&mut text, options, &mut warnings)?))
         } else {
             Reader::Json(JsonReader::new(options))
         };

@@ -214,7 +214,7 @@ impl Lifetime {
 
 /// `None` also for `3.600`, whose point may separate thousands, and for a rounded `4.1E+12`.
 fn plain_number(text: &str) -> Option<f64> {
-    let digits = text.strip_prefix('-').unwrap_or(text);
+    let digits = text.trim_prefix('-');
     let is_plain = digits.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
     let is_exact = is_plain || parse_exact_integer(digits).is_some();
     if !is_exact || may_be_grouped(digits) {

@@ -9,20 +9,21 @@ pub struct InputOptions {
     /// The format. `map` is one JSON object whose names are the keys.
     #[arg(long)]
     pub(super) format: Option<Format>,
-    /// The encoding of text that is not Unicode, such as windows-1252 or shift_jis.
+    /// The encoding of text without a byte order mark, such as windows-1252, shift_jis or utf-16le
+    /// [default: utf-8].
     #[arg(long, value_name = "NAME", value_parser = parse_encoding)]
     pub(super) encoding: Option<&'static Encoding>,
     /// Skip this many lines at the start.
     #[arg(long, value_name = "COUNT", default_value = "0")]
     pub(super) skip_lines: u64,
     /// The field or column with the keys [default: key].
-    #[arg(long, alias = "key-column", value_name = "NAME")]
+    #[arg(long, value_name = "NAME")]
     pub(super) key_field: Option<String>,
     /// The field or column with the values [default: value].
-    #[arg(long, alias = "value-column", value_name = "NAME")]
+    #[arg(long, value_name = "NAME")]
     pub(super) value_field: Option<String>,
     /// Leave out this field or column. Can be repeated.
-    #[arg(long, alias = "ignore-column", value_name = "NAME")]
+    #[arg(long, value_name = "NAME")]
     pub(super) ignore_field: Vec<String>,
     /// JSON: store a value that is not a string, such as 42 or {"a":1}, as its JSON text.
     #[arg(long)]
@@ -37,14 +38,13 @@ pub struct InputOptions {
     #[arg(long, value_name = "TEXT", requires = "documents", help_heading = "Documents")]
     pub(super) key_prefix: Option<String>,
     /// Tables: store this column as numbers, not as strings. Can be repeated.
-    #[arg(long, alias = "number-column", value_name = "NAME")]
-    #[arg(requires = "documents", help_heading = "Documents")]
+    #[arg(long, value_name = "NAME", requires = "documents", help_heading = "Documents")]
     pub(super) number_field: Vec<String>,
     /// Accept records with the same key. The later one wins.
     #[arg(long, requires = "documents", help_heading = "Documents")]
     pub(super) allow_duplicates: bool,
     /// Tables: the character between cells, or `tab`.
-    #[arg(long, alias = "delimiter", value_name = "CHAR", value_parser = parse_separator)]
+    #[arg(long, value_name = "CHAR", value_parser = parse_separator)]
     pub(super) separator: Option<u8>,
     /// Tables: the first row is data. The columns are named 1, 2 and so on.
     #[arg(long)]
@@ -62,10 +62,8 @@ pub struct InputOptions {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum Format {
-    #[value(alias = "ndjson", alias = "jsonl")]
     Json,
     Map,
-    #[value(alias = "tsv")]
     Csv,
     Consul,
     Etcd,

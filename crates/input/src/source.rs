@@ -1,8 +1,8 @@
 //! The bytes of an input: a file, a pipe, or the only file in a ZIP archive.
 
+use crate::decompress::{Compression, MAGIC_BYTES, peek};
 use anyhow::{Context, bail};
 use bytes::Bytes;
-use flotilla_api::text::{BinaryFormat, DETECTION_BYTES, TextError};
 use std::fs::File;
 use std::io::{self, Cursor, Read, Seek};
 use std::os::unix::fs::FileExt;
@@ -11,6 +11,9 @@ use zip::ZipArchive;
 
 /// A pipe with less data is kept in memory, so that it can be checked before the first write.
 const PIPE_BUFFER_BYTES: u64 = 16 << 20;
+
+const REDIS_DUMP_ADVICE: &str =
+    "start Redis or Valkey on it, then run `flotilla import --from redis://HOST`";
 
 pub enum Source {
     File(File),
@@ -26,10 +29,10 @@ impl Source {
     /// # Errors
     /// If the file cannot be read, or is an archive without exactly one file.
     pub fn new(mut file: File) -> anyhow::Result<Source> {
-        let is_zip = |start: &[u8]| BinaryFormat::detect(start) == Some(BinaryFormat::Zip);
+        let is_zip = |start: &[u8]| Compression::detect(start) == Some(Compression::Zip);
         // A shell script may have read a part of its standard input.
         if file.metadata()?.is_file() && file.stream_position()? == 0 {
-            let mut start = [0; DETECTION_BYTES];
+            let mut start = [0; MAGIC_BYTES];
             let length = file.read_at(&mut start, 0)?;
             return if is_zip(&start[..length]) { extract(file) } else { Ok(Source::File(file)) };
         }
@@ -78,7 +81,7 @@ fn extract(archive: impl Read + Seek) -> anyhow::Result<Source> {
     let names = archive.file_names_raw().map(|name| String::from_utf8_lossy(name).into_owned());
     let names: Vec<(usize, String)> = names.enumerate().filter(is_file).collect();
     if names.iter().any(|(_, name)| name.starts_with("xl/") || name == "content.xml") {
-        bail!(TextError::Binary(BinaryFormat::Workbook));
+        bail!("it is a spreadsheet workbook: save the sheet as \"CSV UTF-8\"");
     }
     let [(index, name)] = &names[..] else {
         bail!(
@@ -108,6 +111,20 @@ pub fn read_at_most(input: impl Read, bytes_max: usize) -> io::Result<Option<Vec
     Ok((bytes.len() <= bytes_max).then_some(bytes))
 }
 
+/// Returns the same bytes.
+///
+/// # Errors
+/// If they cannot be read, or are an RDB file, with the way to load it.
+pub fn refuse_redis_dump(bytes: Box<dyn Read>) -> anyhow::Result<Box<dyn Read>> {
+    let (start, bytes) = peek(bytes)?;
+    // Text can start with these names too, but the byte after the version is not UTF-8.
+    let has_name = start.starts_with(b"REDIS00") || start.starts_with(b"VALKEY");
+    if has_name && matches!(start.get(9), Some(0xfa | 0xfe)) {
+        bail!("it is a Redis dump: {REDIS_DUMP_ADVICE}");
+    }
+    Ok(bytes)
+}
+
 /// # Errors
 /// If this is a directory of Redis, or a file that is incomplete without it, with the way to load
 /// it.
@@ -116,15 +133,14 @@ pub fn refuse_redis_directory(path: &Path) -> anyhow::Result<()> {
         bail!(
             "it has the commands of only the latest changes: for all keys, start Redis or Valkey \
              on its directory with `--appendonly yes`, then run `flotilla import --from \
-             redis://HOST`; for only these commands, {}",
-            BinaryFormat::RedisCommands.next_step()
+             redis://HOST`; for only these commands, use `redis-cli -h HOST -p PORT --pipe < FILE`"
         );
     }
     for entry in path.read_dir().into_iter().flatten().flatten() {
         let name = entry.file_name();
         if [".rdb", ".aof", "appendonlydir"].iter().any(|end| name.to_string_lossy().ends_with(end))
         {
-            bail!("it has the files of Redis: {}", BinaryFormat::RedisDump.next_step());
+            bail!("it has the files of Redis: {REDIS_DUMP_ADVICE}");
         }
     }
     Ok(())

@@ -19,7 +19,7 @@ pub(crate) fn read(input: impl AsRef<[u8]>, flags: &str) -> anyhow::Result<(Vec<
     let mut records = open(input, flags)?;
     let mut found = Vec::new();
     while let Some(Record { key, value, expires_at_ms, .. }) = records.read()? {
-        let expiry = expires_at_ms.map(|expiry| format!("@{expiry}")).unwrap_or_default();
+        let expiry = expires_at_ms.map_or_default(|expiry| format!("@{expiry}"));
         found.push(format!("{}={}{expiry}", String::from_utf8(key)?, String::from_utf8(value)?));
     }
     Ok((found, records.warnings().join("\n")))
@@ -38,15 +38,21 @@ pub(crate) fn assert_refused(input: impl AsRef<[u8]>, flags: &str, expected: &st
     assert!(error.contains(expected), "{shown}: {error}");
 }
 
-pub(crate) fn encodings(text: &str) -> [Vec<u8>; 5] {
-    let marked = format!("\u{feff}{text}");
+/// UTF-16 and UTF-32, each in both byte orders.
+fn wide_encodings(text: &str) -> [Vec<u8>; 4] {
     [
-        text.into(),
-        marked.bytes().collect(),
-        marked.encode_utf16().flat_map(u16::to_le_bytes).collect(),
+        text.encode_utf16().flat_map(u16::to_le_bytes).collect(),
         text.encode_utf16().flat_map(u16::to_be_bytes).collect(),
-        marked.chars().map(u32::from).flat_map(u32::to_le_bytes).collect(),
+        text.chars().map(u32::from).flat_map(u32::to_le_bytes).collect(),
+        text.chars().map(u32::from).flat_map(u32::to_be_bytes).collect(),
     ]
+}
+
+/// Those that need no flag.
+pub(crate) fn encodings(text: &str) -> [Vec<u8>; 4] {
+    let marked = format!("\u{feff}{text}");
+    let [little, big, ..] = wide_encodings(&marked);
+    [text.into(), marked.into(), little, big]
 }
 
 #[test]
@@ -164,11 +170,68 @@ fn export_of_consul_may_have_binary_values() -> anyhow::Result<()> {
 }
 
 #[test]
-fn utf8_is_not_read_in_another_encoding() {
-    let mixed = b"key,value\na,Z\xc3\xbcrich\nb,Z\xfcrich";
-    assert_refused(mixed, "", "line 3 is not UTF-8, unlike earlier lines");
-    assert_refused(mixed, "--encoding windows-1252", "line 2 looks like UTF-8");
-    assert_read("key,value\na,ü", "--encoding utf-8", &["a=ü"]);
+fn byte_order_mark_overrides_the_named_encoding() {
+    let [_, marked @ ..] = encodings("key,value\na,ü");
+    for input in marked {
+        assert_read(input, "--encoding windows-1252", &["a=ü"]);
+    }
+}
+
+#[test]
+fn utf32_is_refused_and_unmarked_utf16_needs_its_name_in_every_format() {
+    for (text, flags) in [
+        (r#"{"key":"a","value":"1"}"#, ""),
+        (r#"[{"key":"a","value":"1"}]"#, "--format json"),
+        (r#"{"a":"1"}"#, "--format map"),
+        (r#"[{"key":"a","flags":0,"value":"MQ=="}]"#, "--format consul"),
+        (r#"{"kvs":[{"key":"YQ==","value":"MQ=="}]}"#, "--format etcd"),
+        ("key,value\na,1", "--format csv"),
+        ("a,1", "--no-header"),
+        ("東,京", "--no-header --separator ,"),
+        ("title\na,1", "--no-header --skip-lines 1"),
+        ("a,1", "--no-header --documents --key-field 1"),
+        (r#"{"key":"a"}"#, "--documents"),
+    ] {
+        let (expected, _) = read(text, flags).expect(text);
+        let expected = Vec::from_iter(expected.iter().map(String::as_str));
+        let [little16, big16, little32, big32] = wide_encodings(text);
+        let [_, _, marked_little32, marked_big32] = wide_encodings(&format!("\u{feff}{text}"));
+        let named = |name| format!("{flags} --encoding {name}");
+        for (input, name) in [(little16, "utf-16le"), (big16, "utf-16be")] {
+            assert_read(&input, &named(name), &expected);
+            assert_refused_as_text(&input, flags);
+            assert_refused_as_text(&input, &named("windows-1252"));
+        }
+        for input in [little32, big32, marked_little32, marked_big32] {
+            assert_refused_as_text(&input, flags);
+            for name in ["utf-16le", "utf-16be", "windows-1252"] {
+                assert_refused_as_text(&input, &named(name));
+            }
+        }
+    }
+}
+
+/// No record precedes the error.
+#[track_caller]
+fn assert_refused_as_text(input: &[u8], flags: &str) {
+    let error = open(input, flags).err().expect("refused").to_string();
+    assert!(error.starts_with("line 1 ") && error.contains("--encoding"), "{flags}: {error}");
+}
+
+#[test]
+fn invalid_text_is_refused_with_its_line_in_any_chunk() {
+    let rows = "a,ü\n".repeat(CHUNK_BYTES);
+    for (end, cause) in [(&b"b,\xfc\n"[..], "is not UTF-8"), (b"b,\0\n", "has a NUL")] {
+        let input = [b"key,value\n", rows.as_bytes(), end].concat();
+        let error = read(input, "").expect_err("not text").to_string();
+        assert!(error.starts_with(&format!("line {} {cause}", CHUNK_BYTES + 2)), "{error}");
+    }
+}
+
+/// Exports contain such lines.
+#[test]
+fn escaped_nul_is_data() {
+    assert_read(r#"{"key":"\u0000","value":"a\u0000"}"#, "", &["\0=a\0"]);
 }
 
 #[test]
@@ -182,7 +245,7 @@ fn error_has_the_line_and_the_cause() {
         ("\n{'key':'a','value':42}", "line 2: `value` is a number, not a string"),
         ("{'key':'a','value':'1','value':'2'}", "line 1: `value` repeats"),
         ("{'error':{'status':503,'detail':'no quorum'}}", "line 1: no quorum"),
-        ("\n{\n'key':'a',\n}", "line 4: invalid JSON in the object from line 2: delete the"),
+        ("\n{\n'key':'a',\n}", "line 4: invalid JSON in the object from line 2: trailing comma"),
         ("{'key':'a','value':'1'", "line 1: the JSON object does not end"),
         ("[{'key':'a','value':'1'}", "line 1: the closing bracket is missing"),
         ("{'items':[]}", "jq '.\"items\"'"),
@@ -192,10 +255,11 @@ fn error_has_the_line_and_the_cause() {
         ("key,value\n,1", "line 2: missing key"),
         ("key,value\na,1\n\u{feff}key,value", "line 3: the row repeats the header"),
         ("key,value,Value\na,1,", "line 1: two columns"),
-        ("key,value\na\0,1", "line 2: a cell has a NUL"),
-        ("```json\n[]\n```", "code fence"),
-        ("{\u{a0}'key':'a'}", "no-break"),
-        ("[\n\u{a0}{'key':'a'}]", "line 2: invalid JSON: replace the no-break"),
+        ("key,value\na\0,1", "line 2 has a NUL"),
+        ("```json\n[{'key':'a','value':'1'}]\n```", "line 1: a comment or other text precedes"),
+        ("```\nkey,value\na,1\n```", "line 4: the row ends before its value"),
+        ("{\u{a0}'key':'a'}", "line 1: invalid JSON: key must be a string"),
+        ("[\n\u{a0}{'key':'a'}]", "line 2: not a JSON object"),
         ("<html>", "HTML"),
         ("FLOTBAK1", "this is a backup"),
     ] {
@@ -308,13 +372,12 @@ fn binary_value_in_the_shape_of_consul_causes_a_warning() {
 
 #[test]
 fn window_may_end_at_any_byte() {
-    let first_window = flotilla_api::text::DETECTION_BYTES + CHUNK_BYTES;
     for (start, end) in [
         ("key,value\r\na,", "\r\nb,\"🚢\"\"\"\r\n"),
         (r#"[{"key":"a","value":""#, r#""}, {"version":-1.5e3,"key":"b","value":"🚢\u0022"}]"#),
     ] {
         for shift in 0..=end.len() {
-            let filler = "x".repeat(first_window - start.len() - shift);
+            let filler = "x".repeat(CHUNK_BYTES - start.len() - shift);
             let text = format!("{start}{filler}{end}");
             let (records, _) = read(&text, "").expect("valid");
             assert!(records == [format!("a={filler}"), "b=🚢\"".to_owned()], "{end}, {shift}");

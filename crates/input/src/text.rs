@@ -1,8 +1,8 @@
 //! A window on the input, converted to UTF-8. A parser extends it until a record is complete.
 
 use anyhow::bail;
-use encoding_rs::{Decoder, DecoderResult, Encoding};
-use flotilla_api::text::{BYTE_ORDER_MARK, BinaryFormat, DETECTION_BYTES, TextError, Unicode};
+use encoding_rs::{Decoder, Encoding, UTF_8};
+use flotilla_api::text::{BYTE_ORDER_MARK, Fault, decode_chunk};
 use flotilla_types::ByteSize;
 use std::io::Read;
 
@@ -14,9 +14,7 @@ const GROWING_BYTES_MAX: usize = 4 << 20;
 
 pub(super) struct Text {
     bytes: Box<dyn Read>,
-    decoding: Decoding,
-    /// Bytes that are read but not converted, such as half a character.
-    undecoded: Vec<u8>,
+    decoder: Decoder,
     window: String,
     /// The parser has consumed this many bytes of `window`.
     position: usize,
@@ -24,45 +22,23 @@ pub(super) struct Text {
     follows_carriage_return: bool,
     is_at_line_start: bool,
     is_complete: bool,
-    /// The first line that has more than ASCII, and so shows the encoding.
-    first_non_ascii_line: Option<u64>,
-}
-
-enum Decoding {
-    Unicode(Unicode),
-    Declared(Decoder),
 }
 
 impl Text {
     /// A byte order mark overrides the `declared` encoding.
     pub(super) fn new(
-        mut bytes: Box<dyn Read>,
+        bytes: Box<dyn Read>,
         declared: Option<&'static Encoding>,
     ) -> anyhow::Result<Text> {
-        let mut start = Vec::new();
-        bytes.by_ref().take(DETECTION_BYTES as u64).read_to_end(&mut start)?;
-        if start.starts_with(&flotilla_feed::MAGIC) {
-            bail!("this is a backup, not an export: use `flotilla restore`");
-        }
-        if let Some(format) = BinaryFormat::detect(&start) {
-            bail!(TextError::Binary(format));
-        }
-        let decoding = match (Unicode::detect(&start), declared) {
-            (Some(unicode), _) => Decoding::Unicode(unicode),
-            (None, Some(declared)) => Decoding::Declared(declared.new_decoder()),
-            (None, None) => Decoding::Unicode(Unicode::Utf8),
-        };
         let mut text = Text {
             bytes,
-            decoding,
-            undecoded: start,
+            decoder: declared.unwrap_or(UTF_8).new_decoder(),
             window: String::new(),
             position: 0,
             line: 1,
             follows_carriage_return: false,
             is_at_line_start: true,
             is_complete: false,
-            first_non_ascii_line: None,
         };
         text.skip_while(|character| character == BYTE_ORDER_MARK)?;
         Ok(text)
@@ -157,83 +133,27 @@ impl Text {
             // Growing in steps would copy the window. The unused part is never resident.
             self.window.reserve_exact(RECORD_BYTES_MAX + GROWING_BYTES_MAX - self.window.len());
         }
-        let decoded = self.window.len();
-        let mut is_valid = true;
         for _ in 0..wanted.div_ceil(CHUNK_BYTES) {
-            let mut chunk = self.bytes.by_ref().take(CHUNK_BYTES as u64);
-            self.is_complete = chunk.read_to_end(&mut self.undecoded)? < CHUNK_BYTES;
-            is_valid = self.decode();
-            if self.is_complete || !is_valid || self.window.len() >= RECORD_BYTES_MAX {
+            self.read_chunk()?;
+            if self.is_complete || self.window.len() >= RECORD_BYTES_MAX {
                 break;
             }
         }
-        if self.first_non_ascii_line.is_none() {
-            self.check_first_non_ascii_line(decoded)?;
-        }
-        if is_valid {
-            return Ok(true);
-        }
-        let line = self.line_after(self.window.len());
-        let has_valid_line = self.first_non_ascii_line.is_some_and(|first| first < line);
-        match &self.decoding {
-            Decoding::Unicode(Unicode::Utf8) if has_valid_line => bail!(
-                "line {line} is not UTF-8, unlike earlier lines: correct it if the file is cut \
-                 off or mixes encodings; --encoding applies to all lines"
-            ),
-            Decoding::Unicode(Unicode::Utf8) => bail!(
-                "line {line} is not UTF-8: name the encoding, such as `--encoding windows-1252` \
-                 for Western Europe and the Americas, or save the file as UTF-8"
-            ),
-            Decoding::Unicode(unicode) => {
-                bail!("line {line} is not {unicode}, unlike the start: save the file as UTF-8")
-            }
-            Decoding::Declared(decoder) => {
-                bail!("line {line} is not {}: correct --encoding", decoder.encoding().name())
-            }
-        }
+        Ok(true)
     }
 
-    /// An encoding with one byte per character accepts UTF-8 too, and turns `ü` into `Ã¼`.
-    fn check_first_non_ascii_line(&mut self, start: usize) -> anyhow::Result<()> {
-        let Some(offset) = self.window[start..].bytes().position(|byte| !byte.is_ascii()) else {
-            return Ok(());
-        };
-        let line = self.line_after(start + offset);
-        self.first_non_ascii_line = Some(line);
-        let Decoding::Declared(decoder) = &self.decoding else { return Ok(()) };
-        let encoding = decoder.encoding();
-        let text = self.window[start + offset..].split(['\r', '\n']).next().unwrap_or_default();
-        let (bytes, ..) = encoding.encode(text);
-        if encoding.is_single_byte() && str::from_utf8(&bytes).is_ok() {
-            bail!(
-                "line {line} looks like UTF-8: remove --encoding, or convert the file with \
-                 `iconv` if it really is {}",
-                encoding.name()
-            );
-        }
-        Ok(())
-    }
-
-    /// Moves the complete characters of `undecoded` to the window. Returns false at an invalid one.
-    fn decode(&mut self) -> bool {
-        match &mut self.decoding {
-            Decoding::Unicode(unicode) => {
-                let used = unicode.decode_start(&self.undecoded, &mut self.window);
-                self.undecoded.drain(..used);
-                let may_continue = !self.is_complete && self.undecoded.len() < size_of::<char>();
-                self.undecoded.is_empty() || may_continue
-            }
-            Decoding::Declared(decoder) => {
-                let space = decoder.max_utf8_buffer_length(self.undecoded.len());
-                self.window.reserve(space.expect("a chunk is much smaller than memory"));
-                let (result, _) = decoder.decode_to_string_without_replacement(
-                    &self.undecoded,
-                    &mut self.window,
-                    self.is_complete,
-                );
-                self.undecoded.clear();
-                result == DecoderResult::InputEmpty
-            }
-        }
+    fn read_chunk(&mut self) -> anyhow::Result<()> {
+        let mut bytes = Vec::with_capacity(CHUNK_BYTES);
+        self.bytes.by_ref().take(CHUNK_BYTES as u64).read_to_end(&mut bytes)?;
+        self.is_complete = bytes.len() < CHUNK_BYTES;
+        let (text, fault) = decode_chunk(&mut self.decoder, &bytes, self.is_complete);
+        self.window.push_str(&text);
+        let Some(fault) = fault else { return Ok(()) };
+        let example = if fault == Fault::Nul { "utf-16le" } else { "windows-1252" };
+        bail!(
+            "line {} {fault}: save the text as UTF-8, or name the encoding of the whole file, as \
+             in `--encoding {example}`",
+            self.line_after(self.rest().len())
+        )
     }
 }

@@ -6,7 +6,7 @@ use flotilla_api::text;
 use flotilla_client::{Method, Request};
 use flotilla_console::output::print_json;
 use flotilla_console::{CommandError, Database, Target};
-use flotilla_input::{decompress, json_syntax, read_at_most};
+use flotilla_input::{decompress, read_at_most};
 use flotilla_types::{ByteSize, Transaction, VALUE_BYTES_CEILING};
 use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 use std::fmt;
@@ -64,12 +64,9 @@ impl TxnArgs {
 /// The server reports all other errors.
 fn check_syntax(json: &str) -> Result<(), CommandError> {
     match serde_json::from_str::<Discarded>(json) {
-        Err(error) if error.is_syntax() => Err(CommandError::Usage(format!(
-            "invalid transaction: line {}, column {}: {}",
-            error.line(),
-            error.column(),
-            json_syntax::advice(json, &error)
-        ))),
+        Err(error) if error.is_syntax() => {
+            Err(CommandError::Usage(format!("invalid transaction: {error}")))
+        }
         _ => Ok(()),
     }
 }

@@ -36,7 +36,7 @@ fn dump_keeps_its_types_ttls_and_databases() {
 
 #[test]
 #[ignore = "needs redis-cli"]
-fn advice_for_a_file_of_commands_works() {
+fn file_of_commands_is_refused_and_loads_with_redis_cli() {
     let cluster = TestCluster::small();
     let address = cluster.redis_address();
     for (name, commands) in [
@@ -46,7 +46,7 @@ fn advice_for_a_file_of_commands_works() {
     ] {
         std::fs::write(cluster.path(name), commands).expect("written");
         let (code, _, error) = cluster.run(&["import", name]);
-        assert!(code == 1 && error.contains("redis-cli -h HOST -p PORT --pipe < FILE"), "{error}");
+        assert_eq!(code, 1, "{error}");
         assert_eq!(error.contains("only the latest changes"), name.ends_with(".aof"), "{error}");
         let output = Command::new("redis-cli")
             .args(["-h", &address.ip().to_string(), "-p", &address.port().to_string(), "--pipe"])

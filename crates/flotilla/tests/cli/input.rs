@@ -139,7 +139,7 @@ fn import_reads_an_archive_whose_names_are_not_utf8() {
 }
 
 #[test]
-fn txn_reads_any_unicode() {
+fn txn_reads_utf8_and_utf16() {
     let cluster = TestCluster::start(1);
     for input in
         [content("txn-bom.json"), content("txn-utf16.json"), gzip(&content("txn-bom.json"))]
@@ -149,17 +149,31 @@ fn txn_reads_any_unicode() {
     }
     let (code, _, error) = cluster.pipe(b"{\n\"\xfc\"}", &["txn"]);
     assert!(code == 1 && error.contains("line 2 is not UTF-8"), "{error}");
-    for (input, cause) in [
-        ("```json\n{}\n```", "code fence"),
-        ("// pay\n{}", "a comment"),
-        ("{\n\u{a0}\"then\":[]}", "line 2, column 1: replace the no-break"),
-        ("{“then”:[]}", "curly quotes"),
-        ("{\"then\":[\n// pay\n]}", "a comment"),
-        ("{\"then\":[],}", "trailing comma"),
+    let (code, _, error) = cluster.pipe("{\n“then”:[]}".as_bytes(), &["txn"]);
+    assert!(code == 2 && error.contains("key must be a string at line 2 column 1"), "{error}");
+}
+
+#[test]
+fn utf32_and_unmarked_utf16_write_nothing() {
+    let cluster = TestCluster::start(1);
+    for (text, arguments, step) in [
+        (r#"{"key":"city","value":"Bern"}"#, &["import"][..], "--encoding"),
+        ("city,Bern\n", &["import", "--no-header"], "--encoding"),
+        (r#"{"then":[{"put":{"key":"city","value":"Bern"}}]}"#, &["txn"], "as UTF-8"),
     ] {
-        let (code, _, error) = cluster.pipe(input.as_bytes(), &["txn"]);
-        assert!(code == 2 && error.contains(cause), "{error}");
+        let marked = format!("\u{feff}{text}");
+        let inputs: [Vec<u8>; 4] = [
+            text.encode_utf16().flat_map(u16::to_le_bytes).collect(),
+            text.encode_utf16().flat_map(u16::to_be_bytes).collect(),
+            marked.chars().map(u32::from).flat_map(u32::to_le_bytes).collect(),
+            marked.chars().map(u32::from).flat_map(u32::to_be_bytes).collect(),
+        ];
+        for input in inputs {
+            let (code, _, error) = cluster.pipe(&input, arguments);
+            assert!(code == 1 && error.contains("line 1 ") && error.contains(step), "{error}");
+        }
     }
+    assert_eq!(cluster.take_keys(), "");
 }
 
 #[test]

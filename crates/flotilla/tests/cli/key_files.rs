@@ -49,7 +49,7 @@ fn node(dir: &Path, files: [&[u8]; 2]) -> NodeSpec {
 }
 
 #[test]
-fn der_and_pem_in_any_unicode_are_read() {
+fn der_and_pem_in_utf8_or_utf16_are_read() {
     let identity = Identity::new();
     let pems = [identity.certificate_pem(), identity.key_pem()];
     let windows = pems.clone().map(|pem| format!("\u{feff}{}", pem.replace('\n', "\r\n")));
@@ -72,17 +72,18 @@ fn der_and_pem_in_any_unicode_are_read() {
 }
 
 #[test]
-fn unusable_key_is_refused_with_its_cause() {
+fn unusable_key_is_refused_with_its_file() {
     let identity = Identity::new();
     let certificate = identity.certificate_pem();
     let key = identity.key_pem();
+    let no_key = "/key: it has no private key";
     for (certificate, key, expected) in [
-        (&key, certificate.clone(), "/key: it has no private key, but a certificate"),
-        (&key, key.clone(), "/cert: it contains no certificate, but a private key"),
-        (&certificate, pem("ENCRYPTED PRIVATE KEY", b"x"), "/key: the private key is encrypted"),
-        (&certificate, key.replace('\n', " "), "its line ends were replaced"),
-        (&certificate, key.replace('\n', "\\n"), "its line ends were replaced"),
-        (&certificate, BASE64_STANDARD.encode(&key), "/key: it is PEM in base64"),
+        (&key, certificate.clone(), no_key),
+        (&key, key.clone(), "/cert: it has no certificate"),
+        (&certificate, pem("ENCRYPTED PRIVATE KEY", b"x"), "without a password"),
+        (&certificate, key.replace('\n', " "), no_key),
+        (&certificate, key.replace('\n', "\\n"), no_key),
+        (&certificate, BASE64_STANDARD.encode(&key), no_key),
         (&certificate, Identity::new().key_pem(), "/key: it is not the key of the first"),
     ] {
         let dir = tempfile::tempdir().expect("a temporary directory");

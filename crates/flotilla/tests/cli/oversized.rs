@@ -59,7 +59,7 @@ fn syntax_error_in_a_long_transaction_is_a_usage_error() {
     let json = format!(r#"{{"then":[{}]}}"#, r#"{"get":"a"},"#.repeat(300_000));
     child.stdin.take().expect("a pipe").write_all(json.as_bytes()).expect("written");
     let (code, _, error) = outcome(child.wait_with_output().expect("the command ends"));
-    assert!(code == 2 && error.contains("delete the trailing comma"), "{code}: {error}");
+    assert!(code == 2 && error.contains("trailing comma"), "{code}: {error}");
 }
 
 #[test]

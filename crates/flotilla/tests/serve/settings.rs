@@ -51,23 +51,24 @@ fn rules_apply_to_the_merged_settings() {
 }
 
 #[test]
-fn files_are_read_in_any_unicode_encoding() {
-    let encodings: [fn(&str) -> Vec<u8>; 4] = [
-        |text| text.into(),
-        |text| text.encode_utf16().flat_map(u16::to_le_bytes).collect(),
-        |text| text.encode_utf16().flat_map(u16::to_be_bytes).collect(),
-        |text| text.chars().flat_map(|c| u32::from(c).to_le_bytes()).collect(),
-    ];
-    for encode in encodings {
-        for mark in ["", "\u{feff}"] {
-            let settings = encode(&format!("{mark}zone = 'Zürich'\r\n"));
-            assert_prints(settings, &["--config=file"], "invalid --zone \"Zürich\"");
-            let token = encode(&format!("{mark}{}\r\n", token()));
-            assert_prints(token, &["--join=127.0.0.1:1", "--join-token=@file"], ACCEPTED);
-        }
+fn files_are_read_in_utf8_and_in_marked_utf16() {
+    let utf8: fn(&str) -> Vec<u8> = |text| text.into();
+    let utf16le = |text: &str| text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    let utf16be = |text: &str| text.encode_utf16().flat_map(u16::to_be_bytes).collect();
+    let utf32 = |text: &str| text.chars().flat_map(|c| u32::from(c).to_le_bytes()).collect();
+    let mark = "\u{feff}";
+    for (encode, mark) in [(utf8, ""), (utf8, mark), (utf16le, mark), (utf16be, mark)] {
+        let settings = encode(&format!("{mark}zone = 'Zürich'\r\n"));
+        assert_prints(settings, &["--config=file"], "invalid --zone \"Zürich\"");
+        let token = encode(&format!("{mark}{}\r\n", token()));
+        assert_prints(token, &["--join=127.0.0.1:1", "--join-token=@file"], ACCEPTED);
+    }
+    let refused: [Vec<u8>; 2] = [utf16le("zone = 'a'"), utf32("\u{feff}zone = 'a'")];
+    for file in refused {
+        assert_prints(&file, &["--config=file"], "file: line 1 has a NUL");
+        assert_prints(&file, &["--join-token=@file"], "file: line 1 has a NUL");
     }
     assert_prints(b"\n# Z\xfcrich", &["--config=file"], "file: line 2 is not UTF-8");
-    assert_prints(b"\x1f\x8b\x08", &["--join-token=@file"], "file: it is gzip");
     assert_prints(vec![b'#'; 2 << 20], &["--config=file"], "larger than 1 MiB");
 }
 

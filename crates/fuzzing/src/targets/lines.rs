@@ -1,8 +1,7 @@
 //! The lines of an export, and the files that `flotilla import` reads.
 
 use flotilla_api::http::write_item;
-use flotilla_api::text::BinaryFormat;
-use flotilla_input::{InputOptions, Records};
+use flotilla_input::{Compression, InputOptions, Records};
 use flotilla_transfer::item::Item;
 use flotilla_types::{Key, Version};
 use std::io::Cursor;
@@ -37,7 +36,7 @@ pub(super) fn ndjson_line_seeds() -> Vec<Vec<u8>> {
 
 pub(super) fn import_file(input: &[u8]) {
     // A decompressor allocates the window that its input asks for.
-    if BinaryFormat::detect(input).is_some() {
+    if Compression::detect(input).is_some() {
         return;
     }
     let bytes = Box::new(Cursor::new(input.to_vec()));

@@ -28,6 +28,6 @@ pub(super) fn check(json: &str) -> anyhow::Result<()> {
 }
 
 pub(super) fn is_integer(json: &str) -> bool {
-    let digits = json.strip_prefix('-').unwrap_or(json);
+    let digits = json.trim_prefix('-');
     !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit())
 }

@@ -196,7 +196,6 @@ fn input_that_is_imported_as_plain_text_causes_a_warning_with_the_loss() {
     }
     assert_record(&map, "--format map --documents", &format!("0 k json {entry}"), "without --doc");
     assert_record("key,ttl\nk,9", "--documents", "0 k json {'key':'k','ttl':'9'}", "not expire");
-    assert_record("SET k a,b", "--no-header", "0 SET k a string b", "--pipe");
 }
 
 #[test]
@@ -222,22 +221,19 @@ fn error_names_the_cause_and_a_step_that_loses_nothing() {
         ("{'key':'k','value':'v','db':16}", "invalid `db`"),
         ("{'k':{'type':'zset','value':[[null,'a']]}}", "the key `k`: value[0]: the score is null"),
         ("{'k':{'type':'zset','value':[[1,2]]}}", "value[0]: expected"),
-        ("{'k':{'type':'zset','value':[['a',Infinity]]}}", "JSON has no Infinity"),
-        ("{'k':{'type':'zset','value':[['a',-Infinity]]}}", "JSON has no Infinity"),
+        ("{'k':{'type':'zset','value':[['a',Infinity]]}}", "line 1: invalid JSON"),
         (
             "{'k':{'type':'stream','value':[{'id':'2-0','body':{'f':''}},{'id':'1-0','body':{}}]}}",
             "sort the entries",
         ),
         ("[{\r\n'a':'1',\r\n'l':['x']}]", "rdb -c protocol"),
-        ("{'key':'k','value':'v','ttl':NaN}", "JSON has no NaN"),
-        ("SET a 1", "--pipe"),
-        ("# sample\nhmset   h name Ann", "--pipe"),
-        ("*3\r\n$3\r\nSET\r\n$1\r\na\r\n$1\r\n1\r\n", "--pipe"),
-        ("#TS:1700000000\r\n*2\r\n$6\r\nSELECT\r\n$1\r\n0\r\n", "--pipe"),
+        ("{'key':'k','value':'v','ttl':NaN}", "line 1: invalid JSON"),
+        ("SET a 1", "line 1: not a JSON object, and not a CSV header"),
+        ("*3\r\n$3\r\nSET\r\n$1\r\na\r\n$1\r\n1\r\n", "line 1: not a JSON object"),
     ] {
         assert_refused(input, "", expected);
     }
-    assert_refused("SET a 1", "--no-header", "--pipe");
+    assert_refused("SET a 1", "--no-header", "do not show one separator");
     crate::tests::assert_refused(b"REDIS0006\xfe\0", "", "it is a Redis dump");
 }
 

@@ -85,11 +85,15 @@ fn batch_with_ttl_is_read_in_each_encoding() {
 }
 
 #[test]
-fn other_encodings_are_named() {
+fn other_encodings_are_refused_with_their_line() {
     with_server(ListenerOptions::default(), |server| async move {
-        for (body, name) in [(&b"{\"Z\xfcrich\":1}"[..], "UTF-8"), (b"\x1f\x8b\x08\0\0", "gzip")] {
+        for (body, cause) in [
+            (&b"{\n\"Z\xfcrich\":1}"[..], "line 2 is not UTF-8"),
+            (b"{\0}\0", "line 1 has a NUL"),
+            (b"\xff\xfe\0\0{\0\0\0}\0\0\0", "line 1 has a NUL"),
+        ] {
             let response = request(server.address, "POST", "/v1/batch", &[], body).await;
-            assert!(response.text().contains(name), "{}", response.text());
+            assert!(response.text().contains(cause), "{}", response.text());
         }
     });
 }
