@@ -55,11 +55,6 @@ impl Token {
         }
     }
 
-    /// Whether the text begins as tokens do.
-    pub fn has_prefix(text: &str) -> bool {
-        text.starts_with(USER) || text.starts_with(JOIN)
-    }
-
     pub fn is_for_join(&self) -> bool {
         self.0.starts_with(JOIN)
     }

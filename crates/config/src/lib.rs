@@ -23,7 +23,7 @@ pub use cluster_secret::ClusterSecret;
 pub use first_users::FirstUsers;
 pub use limits::Limits;
 pub use memory::default_memory_bytes;
-pub use settings::{Api, LogFormat, Scripts, Settings};
+pub use settings::{LogFormat, Scripts, Settings};
 pub use shared::{SHARED_SETTINGS, shared_flags};
 
 use addresses::{Addresses, join_target};
@@ -76,8 +76,6 @@ pub struct ServerConfig {
     pub redis: Option<RedisConfig>,
     /// Includes the advertised names.
     pub host_names: Vec<String>,
-    /// `None`: the data directory decides.
-    pub api: Option<Api>,
     pub scripts: Scripts,
     /// HTTP addresses of members.
     pub join: Vec<Endpoint>,
@@ -264,7 +262,6 @@ impl Settings {
             advertise_peer: addresses.advertised_peer,
             has_guessed_host: addresses.has_guessed_host,
             redis: addresses.redis,
-            api: self.api,
             scripts: self.scripts.unwrap_or_default(),
             join,
             first_node: self.first_node,

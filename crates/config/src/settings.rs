@@ -175,10 +175,6 @@ pub struct Settings {
     #[arg(default_missing_value = "true", value_parser = BoolishValueParser::new())]
     #[arg(help_heading = CLIENTS)]
     pub sentinel_replicas: Option<bool>,
-    /// The release whose HTTP API is served where two differ [default: 0.1 if that release created
-    /// the data directory, otherwise 0.2].
-    #[arg(long, value_enum, value_name = "RELEASE", env = "FLOTILLA_API", help_heading = CLIENTS)]
-    pub api: Option<Api>,
     /// Log level: error, warn, info, debug, trace or off, optionally per module, such as
     /// info,flotilla_server::peer=debug [default: warn].
     #[arg(long, value_name = "FILTER", env = "FLOTILLA_LOG_LEVEL", help_heading = LOGS)]
@@ -251,24 +247,6 @@ pub enum Scripts {
     All,
     Admin,
     Off,
-}
-
-/// The values of `--api`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum Api {
-    #[value(name = "0.1")]
-    Release01,
-    #[value(name = "0.2")]
-    Release02,
-}
-
-/// In a file, the value may have quotes or not.
-impl<'de> Deserialize<'de> for Api {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Api, D::Error> {
-        let value = toml::Value::deserialize(deserializer)?;
-        let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-        Api::from_str(&text, false).map_err(|_| serde::de::Error::custom("expected 0.1 or 0.2"))
-    }
 }
 
 impl Settings {

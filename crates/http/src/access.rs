@@ -86,9 +86,7 @@ pub(super) fn authenticate(
     headers: &HeaderMap,
     now: Instant,
 ) -> Result<Option<Rc<Caller>>, Problem> {
-    // Release 0.1 ignored the header, so a proxy may pass on its own.
-    let is_for_us = |header: &&HeaderValue| !server.shared.has_api_01 || has_token(header);
-    let header = headers.get(AUTHORIZATION).filter(is_for_us);
+    let header = headers.get(AUTHORIZATION);
     let client_key = connection.client_key.get();
     if header.is_none() && client_key.is_none() {
         server.metrics.without_credentials.increment();
@@ -173,10 +171,6 @@ fn unauthorized(detail: &str) -> Problem {
 }
 
 /// Whether the header has a token of Flotilla, even an incomplete one.
-fn has_token(header: &HeaderValue) -> bool {
-    parse_credentials(header.as_bytes()).is_some_and(|text| Token::has_prefix(text.trim()))
-}
-
 fn parse_credentials(header: &[u8]) -> Option<String> {
     let (scheme, value) = std::str::from_utf8(header).ok()?.split_once(' ')?;
     if scheme.eq_ignore_ascii_case("bearer") {

@@ -10,7 +10,6 @@
 #![allow(clippy::disallowed_methods, reason = "this crate uses clocks, files and threads")]
 
 mod access;
-mod api_01;
 mod backend;
 mod connection;
 mod connections;
@@ -65,8 +64,6 @@ use tokio::time::Instant;
 pub struct HttpShared {
     admission: Arc<Admission>,
     options: ListenerOptions,
-    /// Whether the node serves the API of release 0.1.
-    has_api_01: bool,
     metrics: PerThread<HttpMetrics>,
     recent: Mutex<RecentStats>,
 
@@ -101,7 +98,7 @@ pub async fn serve(
     shutdown: impl Future<Output = ()> + 'static,
 ) {
     let mut accept = AcceptLoop::new(Arc::clone(&admission), &options);
-    let serving = HttpShared::new(admission, options, false).serve(accept.add_thread(), backend);
+    let serving = HttpShared::new(admission, options).serve(accept.add_thread(), backend);
     tokio::join!(accept.run(listener.into(), Box::pin(shutdown)), serving);
 }
 
@@ -109,12 +106,10 @@ impl HttpShared {
     pub fn new(
         admission: Arc<Admission>,
         options: ListenerOptions,
-        has_api_01: bool,
     ) -> Arc<HttpShared> {
         Arc::new(HttpShared {
             admission,
             options,
-            has_api_01,
             metrics: PerThread::default(),
             recent: Mutex::default(),
             since: Instant::now(),

@@ -3,7 +3,7 @@
 //! The marker decides what `converting/` is. With format 1, it is unfinished work. With a higher
 //! one, it is the node's data, and its content moves up one level.
 
-use super::{DataDir, DataDirError, failed, ignore_absent, write_durably};
+use super::{DataDir, DataDirError, failed, ignore_absent};
 use flotilla_storage::disk::sync_directory;
 use std::fs;
 use std::io;
@@ -14,18 +14,12 @@ use std::path::{Path, PathBuf};
 pub const CONVERTED_FORMAT: u32 = 2;
 const STAGING: &str = "converting";
 const KEPT: &str = "release-0.1";
-const API_NOTE: &str = "api-0.1";
 /// All that release 0.1 stores, besides the marker.
 const OLD_NAMES: [&str; 4] = ["store-suspect", "store-damaged", "store", "log"];
 /// In the order in which they move.
-const NEW_NAMES: [&str; 3] = ["log", "store", API_NOTE];
+const NEW_NAMES: [&str; 2] = ["log", "store"];
 
 impl DataDir {
-    /// Whether the directory was converted, so that its clients expect the API of release 0.1.
-    pub fn has_clients_of_release_01(&self) -> bool {
-        self.place_of(API_NOTE).exists()
-    }
-
     /// The directory as it was before its conversion, unless an operator has deleted it.
     pub fn files_of_release_01(&self) -> Option<PathBuf> {
         let kept = self.path.join(KEPT);
@@ -44,7 +38,6 @@ impl DataDir {
     pub fn begin_conversion(&self) -> Result<PathBuf, DataDirError> {
         let staging = self.staging();
         fs::create_dir(&staging)
-            .and_then(|()| write_durably(&staging, &staging.join(API_NOTE), b""))
             .and_then(|()| sync_directory(&self.path))
             .map_err(failed("create", &staging))?;
         Ok(staging)
@@ -151,7 +144,18 @@ mod tests {
         let data_dir = find(directory.path());
         data_dir.settle_conversion().expect("it is discarded");
         assert_eq!(content(directory.path()), ["old", "old"]);
-        assert!(!data_dir.has_open_conversion() && !data_dir.has_clients_of_release_01());
+        assert!(!data_dir.has_open_conversion());
+    }
+
+    /// Release 0.7.0 put this empty file among the converted ones.
+    #[test]
+    fn interrupted_conversion_may_contain_another_file() {
+        let directory = staged();
+        let path = directory.path();
+        fs::write(path.join(STAGING).join("api-0.1"), "").expect("a new file");
+        find(path).commit_conversion().expect("it is finished");
+        assert_eq!(content(path), ["new", "new"]);
+        assert!(!find(path).has_open_conversion());
     }
 
     #[test]
@@ -176,7 +180,7 @@ mod tests {
             assert!(!marker.exists());
             fs::write(marker, crate::data_dir::marker_text(1)).expect("a new file");
             assert_eq!(content(&path.join(KEPT)), ["old", "old"], "after {done} renames");
-            assert!(!find(path).has_open_conversion() && find(path).has_clients_of_release_01());
+            assert!(!find(path).has_open_conversion());
         }
     }
 }

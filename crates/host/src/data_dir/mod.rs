@@ -12,7 +12,6 @@
 //! DIR/store-kept/     the same, after a recovery from a lost quorum; an operator deletes it
 //! DIR/converting/     new files, while a directory of release 0.1 is converted
 //! DIR/release-0.1/    the directory as it was before; an operator deletes it
-//! DIR/api-0.1         empty; the node serves the API of release 0.1 unless `--api` is set
 //! ```
 
 mod conversion;

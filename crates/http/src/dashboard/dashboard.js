@@ -240,7 +240,7 @@ function showCluster() {
   if (cluster.compact) byId("summary").textContent += " · compact";
   if (cluster.prefer_leaders?.length) byId("summary").textContent += ` · leaders prefer ${cluster.prefer_leaders.join(", then ")}`;
   showOwnView();
-  showHealth(cluster.health_report ?? cluster.health);
+  showHealth(cluster.health);
   showOverview();
   showTtl();
   showIndexStatus();

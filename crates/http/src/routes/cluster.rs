@@ -1,7 +1,6 @@
 //! `GET /v1/cluster`, `GET /v1/cluster/hot-keys` and `GET /v1/locate/{key}`.
 
 use super::indexes::visibility::{keep_visible, sees_all};
-use crate::api_01;
 use crate::request::HttpRequest;
 use crate::response::{Response, problem_of};
 use bytes::Bytes;
@@ -36,9 +35,6 @@ pub(super) async fn status(request: &HttpRequest<'_>) -> Result<Response, Proble
     }
     if !rights.is_some_and(sees_all) {
         json = with_visible_indexes(request, &json).await.map_err(internal)?;
-    }
-    if request.server.shared.has_api_01 {
-        json = api_01::cluster_status(&json).map_err(internal)?;
     }
     Ok(Response::json(StatusCode::OK, json))
 }

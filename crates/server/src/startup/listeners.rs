@@ -101,10 +101,9 @@ impl Listeners {
     pub(super) fn answer_probes(
         &mut self,
         listener: Listener,
-        has_api_01: bool,
         progress: &StartProgress,
     ) {
-        let http = HttpShared::new(Arc::clone(&self.admission), self.options.clone(), has_api_01);
+        let http = HttpShared::new(Arc::clone(&self.admission), self.options.clone());
         let mut accept = AcceptLoop::new(Arc::clone(&self.admission), &self.options);
         for thread in &self.threads {
             let (sender, started) = oneshot::channel();

@@ -18,12 +18,11 @@ mod stop;
 
 pub use error::ServerError;
 
-use crate::convert;
 use boot::{OpenedNode, start_up};
 use error::failed_to;
 use first_access::FirstAccess;
 use flotilla_config::executor::executor_options;
-use flotilla_config::{Api, ServerConfig, Settings, shared_flags};
+use flotilla_config::{ServerConfig, Settings, shared_flags};
 use flotilla_control::ControlState;
 use flotilla_gateway::{Admission, AdmissionLimits, UnreadReplies};
 use flotilla_host::async_thread::{block_on, local_runtime, spawn_in};
@@ -149,8 +148,7 @@ async fn start_and_serve(
 
     let start_lock = DataDir::lock_start(&start.config.data_dir)?;
     let mut data_dir = find_data_dir(&start.config)?;
-    let has_api_01 = serves_api_01(&start.config, &data_dir);
-    listeners.answer_probes(sockets.http, has_api_01, &start.progress);
+    listeners.answer_probes(sockets.http, &start.progress);
     let sentinel = sockets.redis.as_ref().and_then(|redis| redis.sentinel.as_ref());
     let opened = tokio::select! {
         () = &mut shutdown => return Ok(()),
@@ -159,9 +157,6 @@ async fn start_and_serve(
     drop(start_lock);
     if let Some(access) = &mut start.local_access {
         access.fall_back_to(&data_dir);
-    }
-    if has_api_01 {
-        tracing::warn!("this node serves the API of release 0.1: to end that, set --api 0.2");
     }
 
     let started = start.describe(&opened.data, sentinel.map(|socket| socket.advertised.clone()));
@@ -475,16 +470,6 @@ fn find_data_dir(config: &ServerConfig) -> Result<DataDir, ServerError> {
     let data_dir = DataDir::find(&config.data_dir, config.formats, new_format)?;
     superseded::check(&config.data_dir).map_err(ServerError::Mismatch)?;
     Ok(data_dir)
-}
-
-fn serves_api_01(config: &ServerConfig, data_dir: &DataDir) -> bool {
-    if config.require_credentials {
-        return false;
-    }
-    match config.api {
-        Some(api) => api == Api::Release01,
-        None => data_dir.has_clients_of_release_01() || convert::is_needed(data_dir),
-    }
 }
 
 fn node_config(config: &ServerConfig, log_at_start: LogAtStart) -> NodeConfig {

@@ -26,8 +26,6 @@ pub(super) struct NodeFacts {
     pub(super) metrics: BTreeMap<String, f64>,
     /// How many seconds its clock is ahead of this machine's, and how inexact this is.
     pub(super) clock: Option<(f64, f64)>,
-    /// Whether it runs with `--api 0.1`.
-    pub(super) serves_old_api: bool,
 }
 
 impl Facts {
@@ -112,9 +110,7 @@ async fn ask(client: &Client) -> (Result<NodeFacts, ClientError>, Option<Cluster
     let here = asked.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64() + half_trip;
     let clock = metrics.get("flotilla_clock_seconds").map(|there| (there - here, half_trip));
     let body = client.get("/v1/cluster").await.unwrap_or_default();
-    let fields: serde_json::Value = serde_json::from_slice(&body).unwrap_or_default();
-    let serves_old_api = fields["api"] == "0.1";
-    (Ok(NodeFacts { metrics, clock, serves_old_api }), ClusterStatus::from_json(&body).ok())
+    (Ok(NodeFacts { metrics, clock }), ClusterStatus::from_json(&body).ok())
 }
 
 /// Reads the text format of Prometheus.

@@ -92,7 +92,7 @@ pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
 
 /// Risks that an operator may have accepted, so they do not change the exit code.
 pub(super) fn warnings(facts: &Facts) -> Vec<Finding> {
-    [old_api(facts), plain_clients(facts), second_cluster(facts), unknown_preference(facts)]
+    [plain_clients(facts), second_cluster(facts), unknown_preference(facts)]
         .into_iter()
         .flatten()
         .chain(facts.status.health.critical_zones.iter().map(|zone| critical_zone(zone)))
@@ -173,17 +173,6 @@ fn plain_clients(facts: &Facts) -> Option<Finding> {
     let fix = "give clients rediss:// or https:// URLs, then restart one node at a time without \
                --insecure";
     Some(Finding { check: "security", text, fix: Some(fix.to_owned()) })
-}
-
-fn old_api(facts: &Facts) -> Option<Finding> {
-    let old = facts.responses().filter(|(_, node)| node.serves_old_api);
-    let names: Vec<&str> = old.map(|(name, _)| name).collect();
-    if names.is_empty() {
-        return None;
-    }
-    let text = format!("the API of 0.1 is served by {}", names.join(", "));
-    let fix = "when your programs are ready, restart each node with `flotilla serve --api 0.2`";
-    Some(Finding { check: "api", text, fix: Some(fix.to_owned()) })
 }
 
 impl Facts {

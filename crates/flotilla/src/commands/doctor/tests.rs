@@ -55,7 +55,7 @@ fn healthy() -> Facts {
         ];
         let metrics: BTreeMap<String, f64> =
             links.chain(values.map(|(name, value)| (name.to_owned(), value))).collect();
-        NodeFacts { metrics, clock: Some((0.001, 0.001)), serves_old_api: false }
+        NodeFacts { metrics, clock: Some((0.001, 0.001)) }
     };
     let nodes = names.map(|name| (name.to_owned(), Ok(facts(name)))).into();
     Facts {
