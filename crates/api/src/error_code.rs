@@ -98,8 +98,6 @@ error_codes! {
     IncrementOverflow = "increment_overflow", 409, exit 1, "fix", "Increment would overflow";
     /// The operation does not fit the type of the key.
     WrongType = "wrong_type", 409, exit 1, "fix", "Wrong type";
-    /// The request needs formats that begin with `flotilla cluster finish-upgrade`.
-    UpgradeUnfinished = "upgrade_unfinished", 409, exit 1, "fix", "Upgrade not finished";
     /// A restore needs a cluster without keys.
     NotEmpty = "not_empty", 409, exit 1, "fix", "Cluster not empty";
     /// The changes after the id of a watch are no longer known.

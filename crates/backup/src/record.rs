@@ -8,8 +8,7 @@ use flotilla_console::failover::Failover;
 use flotilla_protocol::status::{
     ArchiveRole, ArchiveStatus, ClusterStatus, LoadedPoint, PointStatus,
 };
-use flotilla_types::{Feature, Timestamp};
-use std::cell::Cell;
+use flotilla_types::Timestamp;
 use std::path::Path;
 use std::time::Duration;
 
@@ -17,40 +16,12 @@ use std::time::Duration;
 pub(crate) const RECORD_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) const STATUS_PATH: &str = "/v1/cluster?consistency=stale";
 
-/// Notices the end of an upgrade.
-#[derive(Default)]
-pub(crate) struct Level {
-    highest: Cell<u32>,
-}
-
-impl Level {
-    pub(crate) fn new(level: u32) -> Level {
-        Level { highest: Cell::new(level) }
-    }
-
-    /// Makes one attempt. A later release may have changed the rest of the status.
-    async fn read(&self, nodes: &Failover) {
-        if let Ok(response) = nodes.send_once(&Request::new(Method::GET, STATUS_PATH)).await {
-            self.highest.update(|highest| highest.max(level_in(&response.body)));
-        }
-    }
-
-    /// Fails if the cluster has reached a level that this release does not know.
-    pub(crate) async fn check(&self, nodes: &Failover) -> anyhow::Result<()> {
-        self.read(nodes).await;
-        check_format_level(self.highest.get())
-    }
-
-    /// Whether the cluster is known to have the feature.
-    pub(crate) async fn allows(&self, feature: Feature, nodes: &Failover) -> bool {
-        if !feature.is_allowed_at(self.highest.get()) {
-            self.read(nodes).await;
-        }
-        feature.is_allowed_at(self.highest.get())
-    }
-
-    pub(crate) async fn has_names(&self, nodes: &Failover) -> bool {
-        self.allows(Feature::NamedArchives, nodes).await
+/// Fails if the cluster has reached a level that this release does not know. Makes one attempt, and
+/// reads only the level: a later release may have changed the rest of the status.
+pub(crate) async fn check_level(nodes: &Failover) -> anyhow::Result<()> {
+    match nodes.send_once(&Request::new(Method::GET, STATUS_PATH)).await {
+        Ok(response) => check_format_level(level_in(&response.body)),
+        Err(_) => Ok(()),
     }
 }
 
@@ -96,7 +67,11 @@ pub(crate) fn late_after_ms(since: Timestamp, time: Duration) -> u64 {
     since.0.saturating_add(time.as_millis().try_into().unwrap_or(u64::MAX))
 }
 
-pub(crate) fn request(status: &ArchiveStatus, has_names: bool) -> Request {
+fn encode(text: &str) -> String {
+    encode_segment(shorten(text).as_bytes())
+}
+
+pub(crate) fn request(status: &ArchiveStatus) -> Request {
     let PointStatus { point_ms, late_after_ms, loaded } = status.point;
     let role = status.role.as_str();
     let mut path =
@@ -105,12 +80,9 @@ pub(crate) fn request(status: &ArchiveStatus, has_names: bool) -> Request {
         path +=
             &format!("&file={file}&keys={keys}&internal_keys={internal_keys}&position={position}");
     }
-    if has_names {
-        let encode = |text: &str| encode_segment(shorten(text).as_bytes());
-        path += &format!("&name={}", encode(&status.name));
-        path.extend(status.base_ms.map(|ms| format!("&base_ms={ms}")));
-        path.extend(status.warning.as_deref().map(|text| format!("&warning={}", encode(text))));
-    }
+    path += &format!("&name={}", encode(&status.name));
+    path.extend(status.base_ms.map(|ms| format!("&base_ms={ms}")));
+    path.extend(status.warning.as_deref().map(|text| format!("&warning={}", encode(text))));
     Request::new(Method::POST, path)
 }
 
@@ -120,9 +92,9 @@ pub(crate) async fn clear(
     role: ArchiveRole,
     name: Option<&str>,
 ) -> anyhow::Result<()> {
-    let point = PointStatus { point_ms: 0, late_after_ms: 0, loaded: None };
-    let status = ArchiveStatus::new(role, name.unwrap_or_default().to_owned(), point);
-    nodes.send(&request(&status, name.is_some())).await.map(drop)
+    let mut path = format!("/v1/backup?role={}&restore_point_ms=0&late_after_ms=0", role.as_str());
+    path.extend(name.map(|name| format!("&name={}", encode(name))));
+    nodes.send(&Request::new(Method::POST, path)).await.map(drop)
 }
 
 pub(crate) async fn read_status(nodes: &mut Failover) -> anyhow::Result<ClusterStatus> {

@@ -56,7 +56,7 @@ impl Settings {
         self.databases.iter().filter_map(limit).collect()
     }
 
-    /// Without limits, it is only the list of users, as before format level 4.
+    /// Without limits, it is only the list of users.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let json = if self.databases.is_empty() {
             serde_json::to_vec(&self.users)

@@ -44,11 +44,8 @@ const PATIENCE: Duration = Duration::from_secs(600);
 const REPEATS_MAX: u8 = 5;
 /// Precedes the limits in an id.
 const LIMITS_FORMAT: u8 = 1;
-const NEWER_DATA: &str = "this backup has the format of 0.2.0, which cannot store the cluster's \
-                          newer data: start a new one, with the current `flotilla`";
 
 pub struct Backup {
-    format: BackupFormat,
     reader: Reader,
     progress: Progress,
     point: Option<(Timestamp, Vec<ShardState>)>,
@@ -135,15 +132,13 @@ impl Backup {
     pub const INTERVALS: RangeInclusive<Duration> =
         Duration::from_millis(100)..=Duration::from_hours(1);
 
-    /// Continues after the block with this id, or begins a backup with the number `random` and
-    /// this format.
+    /// Continues after the block with this id, or begins a backup with the number `random`.
     ///
     /// # Errors
     /// If the id is invalid, or the cluster is being restored.
     pub async fn open(
         node: Rc<dyn Gateway>,
         random: u64,
-        format: BackupFormat,
         id: Option<&[u8]>,
     ) -> Result<Backup, FeedError> {
         if states(&*node, node.slots().iter(), BLOCK_TIME)
@@ -155,28 +150,19 @@ impl Backup {
         let page_bytes = 4 * node.page_bytes();
         let ranges =
             vec![RangeProgress::default(); node.slots().shard_count().max(RANGES_MIN) as usize];
-        let reader_for =
-            |format: BackupFormat| Reader::new(Rc::clone(&node), format.filter(), page_bytes);
-        // An id fits only the format in which its backup began.
-        let resume = |id: &[u8]| {
-            [BackupFormat::Spaces, BackupFormat::Strings].into_iter().find_map(|format| {
-                let mut reader = reader_for(format);
-                // Only administrators take backups, and merges may have removed most shards since.
-                reader.resume(id, SLOT_COUNT).then_some((format, reader))
-            })
-        };
-        let (format, reader, progress) = match id.map(Id::decode) {
-            None => (format, reader_for(format), Progress { backup: random, blocks: 0, ranges }),
+        let mut reader = Reader::new(node, BackupFormat::Spaces.filter(), page_bytes);
+        let progress = match id.map(Id::decode) {
+            None => Progress { backup: random, blocks: 0, ranges },
+            // Only administrators take backups, and merges may have removed most shards since.
             Some(Some(Id { progress, reader: id, .. }))
                 if (1..=SLOT_COUNT as usize).contains(&progress.ranges.len())
-                    && let Some((format, reader)) = resume(&id) =>
+                    && reader.resume(&id, SLOT_COUNT) =>
             {
-                (format, reader, progress)
+                progress
             }
             Some(_) => return Err(FeedError::Expired),
         };
         Ok(Backup {
-            format,
             reader,
             progress,
             point: None,
@@ -204,11 +190,7 @@ impl Backup {
                           that are down, or correct the clocks";
             return Err(failed(FailureReason::NoQuorum, detail.to_owned()));
         }
-        let mut backup = Backup::open(node, random, BackupFormat::Spaces, id).await?;
-        if backup.format != BackupFormat::Spaces {
-            return Err(FeedError::Expired);
-        }
-        backup.format = BackupFormat::Continuous;
+        let mut backup = Backup::open(node, random, id).await?;
         backup.interval = Some(interval);
         backup.seek_next_point();
         Ok(backup)
@@ -246,9 +228,6 @@ impl Backup {
                 Some(Item::Change(mut change)) => {
                     if change.kind == ChangeKind::Evict {
                         change.kind = ChangeKind::Delete;
-                    }
-                    if self.format == BackupFormat::Strings && change.has_space_or_type() {
-                        return Err(FeedError::Invalid(NEWER_DATA.to_owned()));
                     }
                     let range = shard_of(&change.key, ranges_total).0 as usize;
                     let keys = &mut self.progress.ranges[range].keys;
@@ -305,8 +284,10 @@ impl Backup {
     }
 
     fn empty_block(&self, sequel: Sequel) -> Block {
+        let format =
+            if self.interval.is_some() { BackupFormat::Continuous } else { BackupFormat::Spaces };
         Block {
-            format: self.format,
+            format,
             backup: self.progress.backup,
             number: self.progress.blocks,
             ranges_total: self.progress.ranges.len() as u32,
@@ -372,11 +353,6 @@ impl Backup {
             return Ok(None);
         }
         let counted: KeyCount = states.iter().map(|state| state.keys).sum();
-        let omits_spaces = self.format == BackupFormat::Strings
-            && self.format != BackupFormat::of(&*self.reader.node);
-        if counted != keys && omits_spaces {
-            return Err(FeedError::Invalid(NEWER_DATA.to_owned()));
-        }
         if counted != keys && states.iter().all(|state| !state.is_uncounted) {
             return Err(FeedError::Invalid(format!(
                 "the shards count {counted}, but {keys} were read: run `flotilla doctor`"

@@ -2,10 +2,9 @@
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use flotilla_gateway::Gateway;
 use flotilla_protocol::counts::KeyCount;
 use flotilla_protocol::watch::{Filter, KeyChange, Position, Spaces};
-use flotilla_types::{Feature, SLOT_COUNT, Timestamp, Version};
+use flotilla_types::{SLOT_COUNT, Timestamp, Version};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// Begins each block. The digit of its format follows.
@@ -24,7 +23,7 @@ pub(crate) const VERSION_MAX: Version = Version(15 << 49);
 /// What a backup contains.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum BackupFormat {
-    /// The strings of database 0. A cluster at format level 1 has nothing else.
+    /// The strings of database 0. It is only read.
     #[default]
     Strings,
     /// The rows of all spaces.
@@ -112,11 +111,6 @@ pub fn error_block(reason: &str) -> Vec<u8> {
 }
 
 impl BackupFormat {
-    /// The newest one that the cluster supports.
-    pub fn of(node: &dyn Gateway) -> BackupFormat {
-        if node.allows(Feature::Spaces) { BackupFormat::Spaces } else { BackupFormat::Strings }
-    }
-
     pub(crate) fn filter(self) -> Filter {
         match self {
             BackupFormat::Strings => Filter::default(),

@@ -17,10 +17,7 @@ use flotilla_protocol::keyspace::{SlotMap, even_range};
 use flotilla_protocol::request::{Failure, FailureReason};
 use flotilla_protocol::restore::{RestoreState, RestoreStep, ShardState};
 use flotilla_protocol::watch::{ChangeKind, Filter, KeyChange, ListRequest};
-use flotilla_types::{
-    Feature, FieldTimes, IdMap, Pages, Purpose, ShardId, Slots, VERSION_MARGIN, Version,
-    planted_bug,
-};
+use flotilla_types::{IdMap, ShardId, Slots, VERSION_MARGIN, Version, planted_bug};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -65,15 +62,8 @@ impl Restore {
     /// Closes all shards, or continues an earlier attempt.
     ///
     /// # Errors
-    /// If the cluster is not empty, lacks the format of the backup, or does not answer.
-    pub async fn begin(
-        node: Rc<dyn Gateway>,
-        backup: u64,
-        format: BackupFormat,
-    ) -> Result<Restore, FeedError> {
-        if format == BackupFormat::Spaces && BackupFormat::of(&*node) != format {
-            return Err(FeedError::Invalid(Feature::Spaces.refusal("this backup")));
-        }
+    /// If the cluster is not empty or does not answer.
+    pub async fn begin(node: Rc<dyn Gateway>, backup: u64) -> Result<Restore, FeedError> {
         let until = node.now() + RETRY_TIME_MAX;
         let retry = Retry { is_temporary: FeedError::is_moved, pause: 5 * RETRY_PAUSE, until };
         match retry.run(&*node, async || Restore::try_begin(Rc::clone(&node), backup).await).await {
@@ -215,10 +205,6 @@ impl Restore {
     /// # Errors
     /// If a shard does not take it. Then a new attempt must begin.
     pub async fn load(&mut self, block: Block) -> Result<(), FeedError> {
-        if let Some(feature) = block.newest_feature().filter(|feature| !self.node.allows(*feature))
-        {
-            return Err(FeedError::Invalid(feature.refusal("this backup")));
-        }
         let number = block.number;
         let mut parts = IdMap::<ShardId, Vec<KeyChange>>::new();
         for range in block.discarded {
@@ -309,7 +295,7 @@ impl Restore {
 
     /// Deletes keys before the block with this number, page by page.
     async fn delete(&self, shard: ShardId, slots: Slots, number: u64) -> Result<(), FeedError> {
-        let filter = Filter { keys_only: true, ..BackupFormat::of(&*self.node).filter() };
+        let filter = Filter { keys_only: true, ..BackupFormat::Spaces.filter() };
         let mut expected = self.expected(shard);
         let mut list = ListRequest {
             slots,
@@ -373,51 +359,6 @@ impl Restore {
     }
 }
 
-impl Block {
-    /// A feature of the highest level that its rows need, beyond those of its format.
-    pub fn newest_feature(&self) -> Option<Feature> {
-        let tests = [
-            (Feature::Documents, is_document as fn(&KeyChange) -> bool),
-            (Feature::Search, is_index),
-            (Feature::DeferredRemovals, is_deferred_removal),
-            (Feature::FieldDeadlines, has_field_deadlines),
-            (Feature::Functions, is_library),
-        ];
-        tests
-            .into_iter()
-            .find(|(_, is_needed)| self.changes.iter().any(is_needed))
-            .map(|(feature, _)| feature)
-    }
-
-    /// The same, together with the result of the earlier blocks.
-    pub fn newest_feature_besides(&self, earlier: Option<Feature>) -> Option<Feature> {
-        earlier.into_iter().chain(self.newest_feature()).max_by_key(|feature| feature.level())
-    }
-}
-
-/// The format of a backup does not show these rows, so that all other backups still fit level 2.
-fn is_deferred_removal(row: &KeyChange) -> bool {
-    let has_stale_entries =
-        row.tag.has_pages && row.value.get(Pages::BYTES) == Some(&Pages::STALE_HEAD_FORMAT);
-    has_stale_entries || row.key.internal_name(Purpose::Detached).is_some()
-}
-
-fn is_document(row: &KeyChange) -> bool {
-    row.tag.is_document()
-}
-
-fn has_field_deadlines(row: &KeyChange) -> bool {
-    FieldTimes::of(row.tag, &row.value).due().is_some()
-}
-
-fn is_index(row: &KeyChange) -> bool {
-    row.key.internal_name(Purpose::Index).is_some()
-}
-
-fn is_library(row: &KeyChange) -> bool {
-    row.key.internal_name(Purpose::Function).is_some()
-}
-
 fn is_temporary(failure: &Failure) -> bool {
     use FailureReason::{DiskFull, Moved, ShuttingDown};
     !matches!(failure.reason, DiskFull | Moved(_) | ShuttingDown)
@@ -426,15 +367,12 @@ fn is_temporary(failure: &Failure) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::block::Sequel;
     use flotilla_gateway::Pending;
     use flotilla_protocol::request::{Reply, Request};
     use flotilla_protocol::terms::PackedTerms;
     use flotilla_protocol::transaction::{ShardRead, ShardReply};
     use flotilla_protocol::watch::Position;
-    use flotilla_types::{
-        ClusterId, GroupId, Instant, Key, NodeId, Slot, Tag, Timestamp, ValueType,
-    };
+    use flotilla_types::{ClusterId, GroupId, Instant, NodeId, Timestamp};
     use std::cell::Cell;
     use std::task::{Context, Poll, Waker};
 
@@ -492,22 +430,11 @@ mod tests {
             false
         }
         fn format_level(&self) -> u32 {
-            1
+            flotilla_protocol::request::Formats::SUPPORTED.max
         }
         fn has_migrations(&self) -> bool {
             true
         }
-    }
-
-    #[test]
-    fn newer_backup_is_refused_before_a_shard_closes() {
-        let node = Rc::new(Splitting { restore: None, now: Cell::default() });
-        let begin = std::pin::pin!(Restore::begin(node, 7, BackupFormat::Spaces));
-        let error = begin.poll(&mut Context::from_waker(Waker::noop())).map(Result::err);
-        assert_eq!(
-            error,
-            Poll::Ready(Some(FeedError::Invalid(Feature::Spaces.refusal("this backup"))))
-        );
     }
 
     #[test]
@@ -519,55 +446,11 @@ mod tests {
         ] {
             let begin = std::pin::pin!(Restore::begin(
                 Rc::new(Splitting { restore, now: Cell::default() }),
-                7,
-                BackupFormat::Strings
+                7
             ));
             assert_eq!(
                 begin.poll(&mut Context::from_waker(Waker::noop())).map(Result::err),
                 Poll::Ready(Some(expected))
-            );
-        }
-    }
-
-    #[test]
-    fn rows_of_level_3_are_refused_at_an_earlier_level() {
-        let node = Rc::new(Splitting { restore: None, now: Cell::default() });
-        let start = RestoreState { backup: 7, began: Timestamp(1), block: 0, point: None };
-        let mut restore = Restore {
-            steps: steps::Steps::default(),
-            map: node.slots(),
-            node,
-            start,
-            blocks: IdMap::new(),
-        };
-        let pages = Pages { id: 1, slot: Slot(1) };
-        let head = |format| KeyChange {
-            kind: ChangeKind::Create,
-            key: Key::new("k").unwrap(),
-            version: Version(1),
-            tag: Tag { value_type: ValueType::SortedSet, has_pages: true },
-            deadline: None,
-            value: [&pages.encode()[..], &[format]].concat().into(),
-        };
-        assert!(!is_deferred_removal(&head(1)));
-        let marker = KeyChange { key: pages.detached_marker(1), tag: Tag::STRING, ..head(1) };
-        let times = FieldTimes::new(Timestamp(5), None).encode();
-        let value = [&[FieldTimes::HEAD_FORMAT][..], &times].concat().into();
-        let hash = KeyChange { tag: Tag::of(ValueType::Hash), value, ..head(1) };
-        for row in [head(2), marker, hash] {
-            let load = std::pin::pin!(restore.load(Block {
-                format: BackupFormat::Spaces,
-                backup: 7,
-                number: 1,
-                ranges_total: 1,
-                discarded: Vec::new(),
-                changes: vec![row],
-                sequel: Sequel::More { id: Vec::new(), keys: 0 }
-            }));
-            let refusal = FeedError::Invalid(Feature::DeferredRemovals.refusal("this backup"));
-            assert_eq!(
-                load.poll(&mut Context::from_waker(Waker::noop())),
-                Poll::Ready(Err(refusal))
             );
         }
     }

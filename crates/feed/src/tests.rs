@@ -159,9 +159,9 @@ fn writes_of_a_leader_without_the_time_do_not_hide_a_rollback() {
 
 #[test]
 fn backup_lists_again_instead_of_ending() {
-    let (node, id) = roll_back(Slots::ALL);
-    let id = borsh::to_vec(&((1u64, 1u64, vec![(0u64, 0u8)]), id)).expect("a short id");
-    let block = run(run(Backup::open(node, 1, BackupFormat::Strings, Some(&id))).next_block());
+    let (node, _) = roll_back(Slots::ALL);
+    let id = backup_id(&node, vec![cursor(1)]);
+    let block = run(run(Backup::open(node, 1, Some(&id))).next_block());
     assert_matches!(block.sequel, Sequel::More { .. });
     assert_eq!(block.discarded, [0]);
 }
@@ -170,11 +170,11 @@ fn backup_lists_again_instead_of_ending() {
 fn backup_of_few_shards_has_six_ranges() {
     let (node, _) = roll_back(Slots::ALL);
     assert!(node.slots().shard_count() < 6);
-    let block = run(run(Backup::open(node, 1, BackupFormat::Spaces, None)).next_block());
+    let block = run(run(Backup::open(node, 1, None)).next_block());
     assert_eq!(block.ranges_total, 6);
 }
 
-/// The id of a backup in the current format, after its first block.
+/// The id of a backup after its first block.
 fn backup_id(node: &Rc<dyn Gateway>, cursors: Vec<ShardCursor>) -> Vec<u8> {
     let mut reader = Reader::new(Rc::clone(node), BackupFormat::Spaces.filter(), 1);
     reader.cursors = cursors;
@@ -235,7 +235,7 @@ fn continuous_backup_refuses_a_node_without_the_time() {
 fn single_backup_is_not_dated_before_its_shards_by_a_lone_clock() {
     let node = node_without_the_time();
     let id = backup_id(&node, vec![cursor(0)]);
-    let mut backup = run(Backup::open(node, 1, BackupFormat::Spaces, Some(&id)));
+    let mut backup = run(Backup::open(node, 1, Some(&id)));
     run(backup.next_block());
     let block = run(backup.next_block());
     assert_matches!(block.sequel, Sequel::End(end) if end.point == Timestamp(2));
@@ -247,7 +247,7 @@ fn id_with_limits_keeps_its_bytes_and_continues_the_backup() {
     let plain = backup_id(&node, vec![cursor(0)]);
     let cache_of_1_mib_in_database_3 = [1, 1, 0, 0, 0, 3, 0, 0, 16, 0, 0, 0, 0, 0, 1];
     let id = [&plain[..], &cache_of_1_mib_in_database_3].concat();
-    let mut backup = run(Backup::open(Rc::clone(&node), 1, BackupFormat::Spaces, Some(&id)));
+    let mut backup = run(Backup::open(Rc::clone(&node), 1, Some(&id)));
     let mut block = run(backup.next_block());
     assert!(block.is_from(node.cluster()) && !block.is_from(ClusterId(77)));
 

@@ -103,10 +103,7 @@ pub async fn serve(
 }
 
 impl HttpShared {
-    pub fn new(
-        admission: Arc<Admission>,
-        options: ListenerOptions,
-    ) -> Arc<HttpShared> {
+    pub fn new(admission: Arc<Admission>, options: ListenerOptions) -> Arc<HttpShared> {
         Arc::new(HttpShared {
             admission,
             options,

@@ -17,7 +17,7 @@ use flotilla_gateway::{Gateway, PendingResult, RequestPermit, TypedRequest};
 use flotilla_protocol::access::TokenHash;
 use flotilla_protocol::recipient::Recipient;
 use flotilla_protocol::terms::Relief;
-use flotilla_types::{Condition, Feature, Key, Permit, RequestId, Space};
+use flotilla_types::{Condition, Key, Permit, RequestId, Space};
 use hyper::Method;
 use hyper::header::{
     ACCEPT, CONTENT_RANGE, EXPECT, HeaderMap, HeaderName, HeaderValue, IF_MATCH, IF_NONE_MATCH,
@@ -111,7 +111,7 @@ impl<'a> HttpRequest<'a> {
         access?;
         let timeout = query.timeout()?;
         let space = query.database()?;
-        let request = HttpRequest {
+        Ok(HttpRequest {
             server,
             query,
             timeout,
@@ -122,24 +122,12 @@ impl<'a> HttpRequest<'a> {
             began,
             permit: Cell::new(None),
             lane: Cell::new(None),
-        };
-        if !space.is_default() {
-            request.require_feature(Feature::Calls, "a database other than 0")?;
-        }
-        Ok(request)
+        })
     }
 
     /// The key in a path, in the database of the request.
     pub(super) fn key(&self, path: &str) -> Result<Key, Problem> {
         decode_key_in(self.space, path)
-    }
-
-    /// Fails until the upgrade that brings the feature has ended.
-    pub(super) fn require_feature(&self, feature: Feature, subject: &str) -> Result<(), Problem> {
-        if self.gateway().allows(feature) {
-            return Ok(());
-        }
-        Err(Problem::new(ErrorCode::UpgradeUnfinished, feature.refusal(subject)))
     }
 
     /// Passes a request to the node, with the remaining time. Not `async`, because the future would
@@ -223,10 +211,6 @@ impl<'a> HttpRequest<'a> {
         let id =
             self.header(LAST_EVENT_ID).chain(self.query.value("from")).find(|id| !id.is_empty())?;
         Some(BASE64_URL_SAFE_NO_PAD.decode(id).unwrap_or_default())
-    }
-
-    pub(super) fn has_empty_resume_header(&self) -> bool {
-        self.header(LAST_EVENT_ID).any(<[u8]>::is_empty)
     }
 
     /// The remaining part of the timeout.

@@ -10,7 +10,7 @@ use flotilla_api::http::{EXPIRES_AT_MS_MAX, parse_document};
 use flotilla_api::redis::Value;
 use flotilla_commands::transfer::{Cursor, Item};
 use flotilla_console::clock;
-use flotilla_types::{Feature, Key, ValueType};
+use flotilla_types::{Key, ValueType};
 
 const FIRST_PAGE_ITEMS: usize = 128;
 const PAGE_ITEMS_MAX: usize = 2_000;
@@ -22,7 +22,6 @@ pub struct Reader<'a> {
     pub(super) abilities: Abilities,
     pub(super) mode: Mode,
     pub(super) needs_asking: bool,
-    pub(super) reads_documents: bool,
 }
 
 /// The result of reading a key.
@@ -80,14 +79,8 @@ impl Reader<'_> {
         if let Err(error) = Key::new(key.clone()) {
             return Ok(Err(Miss::Unreadable(error.to_string())));
         }
-        let subject = || format!("its type {}", name.escape_ascii());
-        Ok(match ValueType::from_redis_name(&name) {
-            None => Err(Miss::Unreadable(subject() + " is not supported")),
-            Some(ValueType::Json) if !self.reads_documents => {
-                Err(Miss::Unreadable(Feature::Documents.refusal(&subject())))
-            }
-            Some(value_type) => Ok(value_type),
-        })
+        let unsupported = || format!("its type {} is not supported", name.escape_ascii());
+        Ok(ValueType::from_redis_name(&name).ok_or_else(|| Miss::Unreadable(unsupported())))
     }
 
     pub fn ask_first_page(&mut self, key: &Bytes, value_type: ValueType) {

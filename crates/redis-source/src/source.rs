@@ -33,7 +33,6 @@ pub struct Source {
     /// Each is in `servers`. Together they own all slots.
     primaries: BTreeMap<ServerId, Holdings>,
     next_ping: Instant,
-    reads_documents: bool,
 }
 
 enum Layout {
@@ -81,7 +80,6 @@ impl Source {
             retry_for,
             servers: BTreeMap::new(),
             primaries: BTreeMap::new(),
-            reads_documents: false,
             next_ping: Instant::now(),
         };
         source.refresh().await?;
@@ -256,14 +254,8 @@ impl Source {
         self.server(&at.server).connection().await?.select(database).await
     }
 
-    /// Without this, JSON documents count as unreadable.
-    pub fn include_documents(&mut self) {
-        self.reads_documents = true;
-    }
-
     pub fn reader(&mut self, at: &Location) -> Reader<'_> {
         let mode = self.mode;
-        let reads_documents = self.reads_documents;
         let server = self.server(&at.server);
         let abilities = server.abilities;
         Reader {
@@ -271,7 +263,6 @@ impl Source {
             abilities,
             mode,
             needs_asking: at.needs_asking,
-            reads_documents,
         }
     }
 

@@ -26,6 +26,7 @@ struct List {
 struct Listed {
     name: Word,
     exact_name: Option<Word>,
+    /// A node of 0.7.0 lacks them.
     arguments: Option<Vec<Word>>,
 }
 
@@ -44,12 +45,7 @@ impl ClusterIndexes {
     /// An inner error is the line for an index that cannot be copied.
     pub(crate) async fn list(&self, space: Space) -> anyhow::Result<Vec<Result<Index, String>>> {
         let request = Request::new(Method::GET, "/v1/indexes").in_database(space);
-        let response = self.send(&request).await?;
-        // Earlier releases have neither indexes nor this route.
-        if has_code(&response, ErrorCode::NoRoute) {
-            return Ok(Vec::new());
-        }
-        let body = response.into_success()?.body;
+        let body = self.send(&request).await?.into_success()?.body;
         let list: List = serde_json::from_slice(&body).context("invalid response")?;
         let convert = |Listed { name, exact_name, arguments }| {
             let Word(name) = exact_name.unwrap_or(name);

@@ -22,7 +22,7 @@ pub fn parse_document(text: &[u8], bytes_max: usize) -> Result<Bytes, Problem> {
     Ok(compact.into_boxed_slice().into())
 }
 
-/// Replaces a key of any type with a document. It needs `Feature::Documents`.
+/// Replaces a key of any type with a document.
 ///
 /// # Errors
 /// Like [`parse_document`].

@@ -4,7 +4,7 @@
 use super::loader::{Loader, is_conflict, last_reachable, verify};
 use super::silence::Silence;
 use super::splits::split_if_empty;
-use super::{RestoreArgs, STALL_TIME_MAX, inspection, serves_no_keys, standby, without_archive};
+use super::{RestoreArgs, inspection, serves_no_keys, standby, without_archive};
 use crate::backup::progress_bar;
 use crate::points::{find, format_time};
 use crate::record;
@@ -43,7 +43,7 @@ struct PointRestore<'a> {
 pub(super) async fn run(args: &RestoreArgs) -> Result<ExitCode, CommandError> {
     let options = &args.archive;
     if options.without_archive {
-        let mut nodes = Failover::new(&args.target, STALL_TIME_MAX, args.retry_for).await?;
+        let mut nodes = args.connect(args.retry_for).await?;
         let end = without_archive::promote(&mut nodes, args).await?;
         return conclude(args, &mut nodes, (end, 0), None).await;
     }
@@ -58,7 +58,7 @@ pub(super) async fn run(args: &RestoreArgs) -> Result<ExitCode, CommandError> {
         return Ok(ExitCode::SUCCESS);
     }
     let retry_for = if options.follow { Duration::MAX } else { args.retry_for };
-    let nodes = Failover::new(&args.target, STALL_TIME_MAX, retry_for).await?;
+    let nodes = args.connect(retry_for).await?;
     let loader = Loader::new(archive, nodes);
     let interruption = interruption()?;
     if options.follow {
@@ -231,7 +231,6 @@ impl PointRestore<'_> {
             point = self.final_point(own, point).await?;
             if own.phase == Phase::Done {
                 if options.users {
-                    self.loader.check_settings(point).await?;
                     self.loader.restore_settings(point).await?;
                 }
                 warn("an earlier attempt has already opened the cluster: nothing was loaded now");
@@ -239,9 +238,6 @@ impl PointRestore<'_> {
             }
         }
 
-        if options.users {
-            self.loader.check_settings(point).await?;
-        }
         if self.chosen.replace(point) != Some(point) {
             self.announce(point);
             if options.promote && options.at.is_some() {
@@ -251,7 +247,6 @@ impl PointRestore<'_> {
         let archive = &self.loader.archive;
         let mut plan = archive.plan(progress, point).await?;
         let bytes = verify(archive, &mut plan).await?;
-        self.loader.check_features(&plan).await?;
         // With the users, the limits of the point replace all caches.
         if !options.users {
             self.loader.check_caches(point).await?;
@@ -326,7 +321,7 @@ impl PointRestore<'_> {
             .find(|own| own.role == ArchiveRole::Standby && !own.name.is_empty())?;
         standby.warning =
             Some(format!("a promotion has begun, with --at {}", format_time(point.time)));
-        nodes.send_once(&record::request(&standby, true)).await.ok().map(drop)
+        nodes.send_once(&record::request(&standby)).await.ok().map(drop)
     }
 
     fn announce(&self, point: Point) {

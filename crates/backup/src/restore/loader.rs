@@ -1,17 +1,14 @@
 //! Sends the files of an archive to a cluster.
 
-use super::format_level;
 use crate::backup::progress_bar;
-use crate::points::format_time;
 use crate::record::read_status;
 use crate::store::Store;
-use anyhow::{Context, bail};
+use anyhow::Context;
 use bytes::Bytes;
 use flotilla_client::{ClientError, Method, Request};
 use flotilla_console::failover::Failover;
 use flotilla_feed::archive::{Archive, ArchiveError, ArchiveFile, FileName, Plan, Point, Unpacker};
-use flotilla_feed::{Block, FileStep, Phase, Progress};
-use flotilla_protocol::request::Formats;
+use flotilla_feed::{FileStep, Phase, Progress};
 use flotilla_protocol::status::PointStatus;
 use flotilla_types::Timestamp;
 use indicatif::ProgressBar;
@@ -21,8 +18,6 @@ pub(super) struct Loader {
     pub(super) archive: Archive<Store>,
     pub(super) nodes: Failover,
     unpacker: Unpacker,
-    /// For [`Loader::check_features`]. `None` once the cluster has the newest format level.
-    checker: Option<Unpacker>,
 }
 
 /// Returns the size of the plan's files.
@@ -75,35 +70,7 @@ pub(super) async fn read_standby(nodes: &mut Failover) -> anyhow::Result<Option<
 
 impl Loader {
     pub(super) fn new(archive: Archive<Store>, nodes: Failover) -> Loader {
-        let checker = Some(Unpacker::for_keys(&archive.0));
-        Loader { unpacker: Unpacker::new(&archive.0), checker, archive, nodes }
-    }
-
-    /// Fails if the cluster's format level is too low for a row of the plan. The cluster itself
-    /// refuses that row only when it arrives, and is then stuck between two points.
-    pub(super) async fn check_features(&mut self, plan: &Plan) -> anyhow::Result<()> {
-        let Some(checker) = &mut self.checker else { return Ok(()) };
-        let level = format_level(&mut self.nodes).await?;
-        if level >= Formats::SUPPORTED.max {
-            self.checker = None;
-            return Ok(());
-        }
-        let mut last_point = None;
-        let check_file = async |file: ArchiveFile| {
-            let mut feature = None;
-            let mut note = |block: Block| feature = block.newest_feature_besides(feature);
-            self.archive.unpack(checker, &file, &mut note).await?;
-            if let Some(feature) = feature.filter(|feature| !feature.is_allowed_at(level)) {
-                let earlier = match last_point {
-                    Some(Point { time, .. }) => format!("--at {}", format_time(time)),
-                    None => "--at, before its first such key".to_owned(),
-                };
-                bail!("{}; or choose a point with {earlier}", feature.refusal("this backup"));
-            }
-            last_point = file.header.point.or(last_point);
-            Ok(())
-        };
-        self.archive.verify(plan, check_file).await
+        Loader { unpacker: Unpacker::new(&archive.0), archive, nodes }
     }
 
     pub(super) async fn progress(&mut self) -> anyhow::Result<Option<Progress>> {
@@ -117,7 +84,7 @@ impl Loader {
         phase: Phase,
         bar: &ProgressBar,
     ) -> anyhow::Result<ArchiveFile> {
-        let Loader { archive, nodes, unpacker, .. } = self;
+        let Loader { archive, nodes, unpacker } = self;
         let mut last = None;
         let load_file = async |file: ArchiveFile, step: Option<FileStep>, blocks: Vec<Bytes>| {
             while let Some(step) = step

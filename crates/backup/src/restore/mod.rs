@@ -13,7 +13,6 @@ mod standby;
 mod without_archive;
 
 use crate::backup::{describe, warn_if_ahead};
-use crate::record::STATUS_PATH;
 use crate::store::location::{Kind, source_kind};
 use crate::store::s3_path;
 use anyhow::{Context, anyhow};
@@ -27,7 +26,7 @@ use flotilla_console::resume::interruption;
 use flotilla_console::{CommandError, Target, block_on};
 use flotilla_feed::{CacheSizes, End, Limits, Phase, SlotSizes};
 use flotilla_input::refuse_redis_directory;
-use flotilla_types::{ByteSize, Feature, Space, Timestamp};
+use flotilla_types::{ByteSize, Space, Timestamp};
 use options::ArchiveOptions;
 use source::Source;
 use std::cell::Cell;
@@ -88,7 +87,6 @@ impl RestoreArgs {
             return Ok(ExitCode::SUCCESS);
         }
         let can_repeat = object.is_some() || self.file != Path::new("-") && self.file.is_file();
-        let mut feature = None;
         let mut sizes = None;
         if can_repeat {
             // The node checks the caches too, but only when it has loaded all keys.
@@ -100,15 +98,9 @@ impl RestoreArgs {
                 caches.note(&block);
                 Ok(())
             })?;
-            feature = source.newest_feature;
             caches.check(&source.limits.unwrap_or_default()).map_err(anyhow::Error::from)?;
         }
-        let mut nodes = Failover::new(&self.target, STALL_TIME_MAX, self.retry_for).await?;
-        if let Some(feature) = feature
-            && !feature.is_allowed_at(format_level(&mut nodes).await?)
-        {
-            return Err(anyhow!(feature.refusal("this backup")).into());
-        }
+        let nodes = self.connect(self.retry_for).await?;
         match &sizes {
             Some(sizes) => splits::split_if_empty(&nodes, sizes, self.shard_bytes_max).await,
             None => splits::warn_of_unknown_size(self.shard_bytes_max),
@@ -130,6 +122,12 @@ impl RestoreArgs {
             ),
         })?;
         self.print_result(&restored, limits.as_ref()).await
+    }
+
+    /// Refuses a cluster that cannot store every backup.
+    async fn connect(&self, retry_for: Duration) -> anyhow::Result<Failover> {
+        self.target.check_level_for_loading().await?;
+        Failover::new(&self.target, STALL_TIME_MAX, retry_for).await
     }
 
     async fn print_result(
@@ -213,18 +211,6 @@ async fn finished_restore(nodes: &Failover) -> Option<Timestamp> {
     (progress.phase == Phase::Done).then_some(progress.began)
 }
 
-/// Earlier releases do not name it. For those, this is an upper bound.
-async fn format_level(nodes: &mut Failover) -> anyhow::Result<u32> {
-    let response = nodes.send(&Request::new(Method::GET, STATUS_PATH)).await?;
-    let status: serde_json::Value = serde_json::from_slice(&response.body)?;
-    let has_archives = status.get("standby").is_some() && status["upgrade"].is_null();
-    let earlier = Feature::Archives.level() - u32::from(!has_archives);
-    Ok(status["format_level"]
-        .as_u64()
-        .filter(|level| *level > 0)
-        .map_or(earlier, |level| level as u32))
-}
-
 /// Whether the cluster is certainly empty, or closed by an unfinished restore.
 async fn serves_no_keys(client: &Client) -> bool {
     let checks = Space::databases().map(|space| serves_none_in(space.number(), client));
@@ -238,7 +224,7 @@ async fn serves_none_in(database: u8, client: &Client) -> bool {
         match client.send(&Request::new(Method::GET, &path)).await.and_then(Response::into_success)
         {
             Ok(response) => break response,
-            Err(ClientError::Refused(response)) if has_no_more_keys(&response) => return true,
+            Err(ClientError::Refused(response)) if is_restoring(&response) => return true,
             Err(error) if error.is_temporary() && retry.pause().await => {}
             Err(_) => return false,
         }
@@ -247,10 +233,8 @@ async fn serves_none_in(database: u8, client: &Client) -> bool {
     page["items"].as_array().is_some_and(Vec::is_empty) && page["cursor"].is_null()
 }
 
-/// Before an upgrade is finished, there are no further databases.
-fn has_no_more_keys(refusal: &Response) -> bool {
-    let codes = [ErrorCode::Restoring, ErrorCode::UpgradeUnfinished].map(ErrorCode::as_str);
-    refusal.problem().is_some_and(|problem| codes.contains(&problem.code.as_str()))
+fn is_restoring(refusal: &Response) -> bool {
+    refusal.problem().is_some_and(|problem| problem.code == ErrorCode::Restoring.as_str())
 }
 
 fn is_already_restored(error: &anyhow::Error) -> bool {

@@ -10,7 +10,7 @@ use flotilla_console::output::warn;
 use flotilla_feed::archive::{ArchiveFile, FileName, Point, Unpacker};
 use flotilla_feed::{CacheSizes, Limits};
 use flotilla_protocol::databases::{DatabaseStatus, Limit, describe_limit};
-use flotilla_types::{Feature, Space};
+use flotilla_types::Space;
 use serde_json::Value;
 
 /// Each restore ends with this, because it keeps the limits that the cluster already had.
@@ -41,9 +41,6 @@ fn flags_for(limit: Option<Limit>) -> String {
 }
 
 pub(super) async fn read_databases(nodes: &mut Failover) -> anyhow::Result<Vec<DatabaseStatus>> {
-    if !Feature::DatabaseSettings.is_allowed_at(super::format_level(nodes).await?) {
-        return Ok(Vec::new());
-    }
     let response = nodes.send(&Request::new(Method::GET, DATABASES_PATH)).await?;
     Ok(serde_json::from_slice(&response.body)?)
 }
@@ -56,27 +53,6 @@ impl Loader {
     /// `None` if they cannot be read.
     pub(super) async fn limits_at(&self, point: Point) -> Option<Limits> {
         Some(self.settings_at(point).await.ok()?.limits())
-    }
-
-    /// Call this before loading: an application must not find its data without its user.
-    pub(super) async fn check_settings(&mut self, point: Point) -> anyhow::Result<()> {
-        // The verification explains a damaged file.
-        let Settings { users, databases, .. } = self.settings_at(point).await.unwrap_or_default();
-        let has = |right| users.iter().any(|user| user.contains_key(right));
-        let (feature, what) = if has("beyond_quota") {
-            (Feature::BeyondQuotas, "restoring users beyond quotas")
-        } else {
-            (Feature::DatabaseSettings, "restoring limits and confined users")
-        };
-        if !databases.is_empty() || has("databases") || has("beyond_quota") {
-            let level = super::format_level(&mut self.nodes).await?;
-            anyhow::ensure!(
-                feature.is_allowed_at(level),
-                "{}; or first run this without --users",
-                feature.refusal(what)
-            );
-        }
-        Ok(())
     }
 
     /// Fails if a cache of the cluster would evict keys of the point.

@@ -8,7 +8,6 @@ use flotilla_client::{Client, Method, Request};
 use flotilla_feed::Block;
 use flotilla_feed::{BlockReader, End, Limits};
 use flotilla_input::{decompress, refuse_redis_dump};
-use flotilla_types::Feature;
 use indicatif::ProgressBar;
 use std::cell::Cell;
 use std::fs::File;
@@ -23,7 +22,6 @@ pub(crate) struct Source {
     reader: BlockReader,
     pub(super) bar: ProgressBar,
     /// Of the blocks so far.
-    pub(super) newest_feature: Option<Feature>,
     pub(super) limits: Option<Limits>,
 }
 
@@ -50,13 +48,7 @@ impl Source {
     fn new(input: impl Read + Send + 'static, bar: ProgressBar) -> anyhow::Result<Source> {
         let bytes = decompress(Box::new(bar.wrap_read(input))).context("cannot read the backup")?;
         let bytes = refuse_redis_dump(bytes)?;
-        Ok(Source {
-            bytes,
-            reader: BlockReader::default(),
-            bar,
-            newest_feature: None,
-            limits: None,
-        })
+        Ok(Source { bytes, reader: BlockReader::default(), bar, limits: None })
     }
 
     fn next_piece(
@@ -76,7 +68,6 @@ impl Source {
         }
         self.reader.push(&piece);
         while let Some((block, _)) = self.reader.next_block()? {
-            self.newest_feature = block.newest_feature_besides(self.newest_feature);
             self.limits = block.limits().or(self.limits.take());
             take(block)?;
         }

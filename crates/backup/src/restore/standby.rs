@@ -8,7 +8,7 @@ use super::splits::split_if_empty;
 use super::{RestoreArgs, serves_no_keys};
 use crate::backup::progress_bar;
 use crate::points::{format_time, point_event};
-use crate::record::{self, Level, RECORD_INTERVAL, late_after_ms, name_of};
+use crate::record::{self, RECORD_INTERVAL, late_after_ms, name_of};
 use crate::store::Outage;
 use anyhow::anyhow;
 use anyhow::bail;
@@ -44,7 +44,6 @@ struct Standby<'a> {
     loaded: Option<Point>,
     /// The record of that point, until the cluster has it.
     unrecorded: Option<ArchiveStatus>,
-    level: Level,
     delay: Delay,
     /// Between the points of the archive.
     interval: Duration,
@@ -65,7 +64,6 @@ pub(super) async fn run(args: &RestoreArgs, loader: Loader) -> Result<ExitCode, 
         loader,
         loaded: None,
         unrecorded: None,
-        level: Level::default(),
         delay: Delay::new(args.archive.delay.unwrap_or_default()),
         interval: Duration::ZERO,
         next_record: now,
@@ -150,11 +148,9 @@ impl Standby<'_> {
                 archive.0.name
             );
         }
-        if self.level.has_names(&self.loader.nodes).await {
-            let late_after_ms = late_after_ms(clock::now(), self.age_max());
-            self.set_record(PointStatus { point_ms: 0, late_after_ms, loaded: None });
-            self.record().await;
-        }
+        let late_after_ms = late_after_ms(clock::now(), self.age_max());
+        self.set_record(PointStatus { point_ms: 0, late_after_ms, loaded: None });
+        self.record().await;
         Ok(())
     }
 
@@ -203,7 +199,6 @@ impl Standby<'_> {
             1 if plan.sizes.is_none() => ProgressBar::hidden(),
             _ => progress_bar(Some(verify(archive, &mut plan).await?), "loading"),
         };
-        self.loader.check_features(&plan).await?;
         if let Some(sizes) = &plan.sizes {
             split_if_empty(&self.loader.nodes, sizes, self.args.shard_bytes_max).await;
         }
@@ -329,7 +324,7 @@ impl Standby<'_> {
         if Instant::now() < self.next_record {
             return;
         }
-        let request = record::request(status, self.level.has_names(&self.loader.nodes).await);
+        let request = record::request(status);
         match self.loader.nodes.send_once(&request).await {
             Ok(_) => self.unrecorded = None,
             Err(error) => {

@@ -10,9 +10,9 @@ use flotilla_types::Timestamp;
 use xxhash_rust::xxh3::xxh3_64;
 
 const MAGIC: &[u8] = b"FLOTARC1";
-/// From format level 4, in the log.
+/// A file of the log that can store differences.
 const PACKED_MAGIC: &[u8] = b"FLOTARC2";
-/// From format level 5, in the log.
+/// A file of the log whose point counts the keys of each database.
 const COUNTED_MAGIC: &[u8] = b"FLOTARC3";
 pub(super) const HEADER_BYTES_MAX: u64 = 256;
 /// Limits the plan of a restore. Such a base has 16 TiB.

@@ -103,7 +103,7 @@ impl<F: Files> Archive<F> {
         let last = FileName::Log(point.file);
         let Header { archive, chain_start, .. } = self.header(last).await?;
         let progress = progress.filter(|progress| progress.phase != Phase::Done);
-        // Release 0.4.0 knows no targets, but it cannot read a chain either.
+        // A log without chains is loaded whole.
         let may_choose = progress.is_none() && chain_start.is_some();
         let sizes = progress.is_none().then(SlotSizes::default);
         let progress = progress.unwrap_or(Progress {

@@ -98,7 +98,7 @@ impl FileWriter {
         self.new_base = Some(Base { after, id, parts: part, ..Base::default() });
     }
 
-    /// Stores differences from now on. Needs `Feature::NamedArchives`.
+    /// Stores differences from now on.
     pub fn pack(&mut self, files: &impl Files) {
         self.packer.get_or_insert_with(|| Packer::new(files.scratch()));
     }
@@ -159,7 +159,7 @@ impl FileWriter {
     }
 
     /// If the file ends at a point, gives that the keys of each database. `listed` are the
-    /// cluster's recent figures. Needs `Feature::CountedPoints`.
+    /// cluster's recent figures.
     pub fn count_databases(&mut self, listed: DatabaseCounts) {
         if let Some(point) = self.header.own_point() {
             let keys_by_database = Some(self.counter.settle(point.keys, listed));

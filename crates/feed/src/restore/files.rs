@@ -9,7 +9,7 @@
 
 use super::{Restore, WAS_CHANGED};
 use crate::FeedError;
-use crate::block::{BackupFormat, Block, End, Sequel};
+use crate::block::{Block, End, Sequel};
 use flotilla_gateway::Gateway;
 use flotilla_protocol::restore::RestoreState;
 use flotilla_types::Timestamp;
@@ -152,7 +152,7 @@ impl FileLoad {
             return Err(invalid("the ordinal of a file or its number of blocks is out of range"));
         }
         let mut restore = if step.after == 0 {
-            Restore::begin(node, step.restore, BackupFormat::Continuous).await?
+            Restore::begin(node, step.restore).await?
         } else {
             Restore::resume(node, step.restore).await?
         };

@@ -113,11 +113,8 @@ impl RightsArgs {
                          covers all keys",
             );
         }
-        let mut rights = json!({"admin": admin, "read": read, "write": write});
-        // Earlier releases refuse these fields.
-        if beyond_quota {
-            rights["beyond_quota"] = true.into();
-        }
+        let mut rights =
+            json!({"admin": admin, "read": read, "write": write, "beyond_quota": beyond_quota});
         if !db.is_empty() {
             rights["databases"] = db.into_iter().map(Space::number).collect();
         }

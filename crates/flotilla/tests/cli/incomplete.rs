@@ -208,7 +208,7 @@ fn export_refuses_a_format_level_that_it_does_not_know() {
         if !head.starts_with("GET /v1/cluster") {
             return Action::Forward(head);
         }
-        Action::Answer("HTTP/1.1 200 OK\r\nconnection: close\r\n\r\n{\"format_level\":999}")
+        Action::ok(r#"{"format_level":999}"#)
     });
     assert_ends(&cluster, &format!("export --endpoint {newer}"), 1, "format level 999");
 }

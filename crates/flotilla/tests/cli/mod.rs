@@ -17,6 +17,7 @@ mod dumps;
 mod empty_variables;
 mod expiry;
 mod field_deadlines;
+mod finish_upgrade;
 mod functions;
 mod health;
 mod hot_keys;

@@ -1,6 +1,7 @@
 //! Commands that move replicas and leaders.
 
-use super::{TestCluster, wait_for};
+use super::proxy::{self, Action};
+use super::{TestCluster, flotilla, wait_for};
 
 #[test]
 fn drain_replace_and_leader_change_the_cluster() {
@@ -63,4 +64,31 @@ fn preferred_node_leads_all_shards() {
     });
     cluster.command(&["prefer-leaders", "--none"]);
     assert_eq!(cluster.command(&["prefer-leaders"]), "leaders are spread over all nodes\n");
+}
+
+#[test]
+fn rebalance_limit_takes_plain_numbers_and_warns_of_low_ones() {
+    let cluster = TestCluster::start(1);
+    let endpoint = format!("--endpoint={}", cluster.endpoints());
+    for (rate, expected, warns) in [("10485760", "10MiB/s", false), ("32KiB", "32KiB/s", true)] {
+        let (code, out, error) = flotilla(&["cluster", "rebalance", "limit", rate, &endpoint]);
+        assert!(code == 0 && out.contains(expected), "{out}{error}");
+        assert_eq!(error.contains("below 64KiB/s"), warns, "{error}");
+    }
+}
+
+#[test]
+fn recover_with_yes_prints_the_plan_and_carries_it_out() {
+    const PLAN: &str = r#"{"plan":"00ff","gone":["n2"],"absent":[],"whole":0,"under_way":[],
+        "lost":[{"shard":0,"node":"n1","keeps":null,"gone":["n2"]}]}"#;
+    let cluster = TestCluster::small();
+    let endpoint = proxy::start(&cluster, |head| match head.strip_prefix("POST /v1/cluster/") {
+        Some(rest) if rest.starts_with("recover?dry_run=true") => Action::ok(PLAN),
+        Some(rest) if rest.starts_with("recover?plan=00ff") => Action::ok("\"carried out\""),
+        _ => Action::Forward(head),
+    });
+    let recover = ["cluster", "recover", "--json", "--endpoint", &endpoint];
+    assert_eq!(flotilla(&recover).1, format!("{PLAN}\n"));
+    let (_, out, error) = flotilla(&[&recover[..], &["--yes"]].concat());
+    assert_eq!(out, format!("{PLAN}\n\"carried out\"\n"), "{error}");
 }

@@ -13,6 +13,13 @@ pub(crate) enum Action {
     Answer(&'static str),
 }
 
+impl Action {
+    /// A response with the status 200.
+    pub(crate) fn ok(body: &str) -> Action {
+        Action::Answer(format!("HTTP/1.1 200 OK\r\nconnection: close\r\n\r\n{body}").leak())
+    }
+}
+
 /// Returns its endpoint. It serves one request at a time, and its thread ends with the tests.
 pub(crate) fn start(
     cluster: &TestCluster,

@@ -9,7 +9,7 @@ use flotilla_gateway::requests;
 use flotilla_protocol::admin::{
     AdminAction, AdminReply, AdminRequest, AdminStatus, REPLICA_COUNTS, RemovalMode,
 };
-use flotilla_types::{ByteSize, Feature, SLOT_COUNT, Timestamp};
+use flotilla_types::{ByteSize, SLOT_COUNT, Timestamp};
 use hyper::StatusCode;
 use std::str::FromStr;
 use std::time::UNIX_EPOCH;
@@ -76,7 +76,6 @@ pub(super) async fn rebalance(request: &HttpRequest<'_>) -> Result<Response, Pro
 /// `POST /v1/cluster/avoid-slow-nodes`
 pub(super) async fn avoid_slow_nodes(request: &HttpRequest<'_>) -> Result<Response, Problem> {
     required(request, "on")?;
-    request.require_feature(Feature::Verdicts, "this setting")?;
     run(request, AdminAction::AvoidSlowNodes { is_on: is_set(request, "on")? }).await
 }
 
@@ -94,7 +93,6 @@ pub(super) async fn prefer_leaders(request: &HttpRequest<'_>) -> Result<Response
         }
         names.push(name.to_owned());
     }
-    request.require_feature(Feature::LeaderPreference, "this setting")?;
     run(request, AdminAction::PreferLeaders { names }).await
 }
 
@@ -105,7 +103,6 @@ pub(super) async fn set_replicas(request: &HttpRequest<'_>) -> Result<Response, 
         let detail = format!("invalid count {count}: expected 1, 3, 5 or 7");
         return Err(Problem::new(ErrorCode::BadParameter, detail));
     }
-    request.require_feature(Feature::ReplicaSetting, "this setting")?;
     let may_lower = is_set(request, "force")? || is_set(request, "dry_run")?;
     run(request, AdminAction::SetReplicas { count, may_lower }).await
 }
@@ -117,7 +114,6 @@ pub(super) async fn set_shards(request: &HttpRequest<'_>) -> Result<Response, Pr
         let detail = format!("invalid count {minimum}: expected 1 to {SLOT_COUNT}");
         return Err(Problem::new(ErrorCode::BadParameter, detail));
     }
-    request.require_feature(Feature::ShardSetting, "this setting")?;
     run(request, AdminAction::SetShards { minimum }).await
 }
 

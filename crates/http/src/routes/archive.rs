@@ -11,15 +11,11 @@ use flotilla_api::{ErrorCode, Problem};
 use flotilla_feed::{Backup, BlockReader, FileLoad, FileStep, Progress};
 use flotilla_protocol::admin::AdminAction;
 use flotilla_protocol::status::{ArchiveRole, ArchiveStatus, LoadedPoint, PointStatus};
-use flotilla_types::{Feature, Outcome};
+use flotilla_types::Outcome;
 use hyper::StatusCode;
 use hyper::header::HeaderName;
 use serde_json::json;
 use std::time::Duration;
-
-fn check_level(request: &HttpRequest<'_>) -> Result<(), Problem> {
-    request.require_feature(Feature::Archives, "an archive")
-}
 
 /// The refusal is temporary, because the client's next address may lead to its cluster.
 pub(super) fn check_cluster(request: &HttpRequest<'_>) -> Result<(), Problem> {
@@ -37,7 +33,6 @@ fn number(request: &HttpRequest<'_>, parameter: &str) -> Result<u64, Problem> {
 /// `GET /v1/backup?interval=`
 pub(super) fn interval_of(request: &HttpRequest<'_>) -> Result<Option<Duration>, Problem> {
     let Some(text) = request.query.text("interval")? else { return Ok(None) };
-    check_level(request)?;
     match parse_duration(text) {
         Ok(interval) if Backup::INTERVALS.contains(&interval) => Ok(Some(interval)),
         _ => Err(Problem::new(ErrorCode::BadParameter, "invalid interval: expected 100ms to 1h")),
@@ -50,7 +45,6 @@ pub(super) fn point_note(
     point_ms: u64,
 ) -> Result<Option<AdminAction>, Problem> {
     let Some(text) = request.query.text("role")? else { return Ok(None) };
-    check_level(request)?;
     let role = ArchiveRole::ALL.into_iter().find(|role| role.as_str() == text);
     let role = role.ok_or_else(|| {
         Problem::new(ErrorCode::BadParameter, "invalid role: expected backup or standby")
@@ -63,7 +57,6 @@ pub(super) fn point_note(
         let point = (point_ms > 0).then(point).transpose()?;
         return Ok(Some(AdminAction::NotePoint { role, point }));
     };
-    request.require_feature(Feature::NamedArchives, "the name of an archive")?;
     let is_waiting = role == ArchiveRole::Standby && point().is_ok_and(|own| own.late_after_ms > 0);
     if point_ms == 0 && !is_waiting {
         return Ok(Some(AdminAction::ForgetArchive { role, name }));
@@ -126,7 +119,6 @@ pub(super) fn step_of(request: &HttpRequest<'_>) -> Result<Option<FileStep>, Pro
     if request.query.text("restore")?.is_none() {
         return Ok(None);
     }
-    check_level(request)?;
     Ok(Some(FileStep {
         restore: number(request, "restore")?,
         after: number(request, "previous")?,

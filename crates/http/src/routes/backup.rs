@@ -52,14 +52,11 @@ pub(super) async fn backup(request: &HttpRequest<'_>) -> Result<Response, Proble
     let pool = &request.server.unread.backup_blocks;
     let space = pool.reserve(block_bytes).ok_or_else(too_many_blocks)?;
     let node = request.gateway();
-    // `flotilla backup` of 0.2.0 begins with this header, and reads only its own format.
-    let is_earlier_client = request.has_empty_resume_header();
-    let format = if is_earlier_client { BackupFormat::Strings } else { BackupFormat::of(&*node) };
     let id = request.resume_id();
     let random = u64::from_le_bytes(random);
     let backup = match archive::interval_of(request)? {
         Some(interval) => Backup::open_continuous(node, random, interval, id.as_deref()).await,
-        None => Backup::open(node, random, format, id.as_deref()).await,
+        None => Backup::open(node, random, id.as_deref()).await,
     };
     let backup = backup.map_err(feed_problem)?;
     let server = Rc::clone(request.server);
@@ -199,7 +196,7 @@ async fn load(
         *outcome = Outcome::Unknown;
         let restore = match &mut restore {
             Some(restore) => restore,
-            None => match Restore::begin(request.gateway(), block.backup, block.format).await {
+            None => match Restore::begin(request.gateway(), block.backup).await {
                 Err(error @ FeedError::AlreadyRestored) => {
                     let refusal = Response::problem(&feed_problem(error));
                     return Ok(Response { headers: &[(RESTORED_HEADER, "true")], ..refusal });

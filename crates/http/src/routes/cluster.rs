@@ -10,7 +10,7 @@ use flotilla_gateway::requests;
 use flotilla_protocol::call::{Question, Topic};
 use flotilla_protocol::report::KeyLoad;
 use flotilla_protocol::status::{HotKeyList, HotKeyStatus, ListedHotKey, without_hot_keys};
-use flotilla_types::{Feature, Space};
+use flotilla_types::Space;
 use hyper::StatusCode;
 use serde_json::Value;
 use std::time::Duration;
@@ -53,7 +53,6 @@ async fn with_visible_indexes(request: &HttpRequest<'_>, json: &[u8]) -> serde_j
 }
 
 pub(super) async fn hot_keys(request: &HttpRequest<'_>) -> Result<Response, Problem> {
-    request.require_feature(Feature::HotKeyQuestions, "this list")?;
     let question = requests::ask_all_nodes(Question { topic: Topic::HotKeys, body: Bytes::new() });
     let timeout = request.time_left()?.min(STATUS_TIME_MAX);
     let answers = request.server.request(question, timeout).await.map_err(problem_of)?;

@@ -9,7 +9,7 @@ use flotilla_gateway::{Retry, ranges};
 use flotilla_host::metrics::{Exposition, Sample};
 use flotilla_protocol::admin::AdminAction;
 use flotilla_protocol::databases::{DatabaseStatus, Limit, describe_limit};
-use flotilla_types::{ByteSize, DatabaseSet, Feature, KeyRange};
+use flotilla_types::{ByteSize, DatabaseSet, KeyRange};
 use hyper::StatusCode;
 use std::time::Duration;
 
@@ -24,13 +24,8 @@ fn visible(request: &HttpRequest<'_>) -> Vec<DatabaseStatus> {
         .map_or_else(Vec::new, |caller| request.server.backend.databases(caller.rights.databases))
 }
 
-pub(super) fn check_level(request: &HttpRequest<'_>) -> Result<(), Problem> {
-    request.require_feature(Feature::DatabaseSettings, "this request")
-}
-
 /// `GET /v1/databases`
 pub(super) fn list(request: &HttpRequest<'_>) -> Result<Response, Problem> {
-    check_level(request)?;
     Ok(Response::json(
         StatusCode::OK,
         serde_json::to_vec(&visible(request)).expect("numbers are JSON"),
@@ -43,7 +38,6 @@ pub(super) async fn set(request: &HttpRequest<'_>, number: &str) -> Result<Respo
         .map_err(|reason| invalid(format!("invalid database {number:?}: {reason}")))?;
     let limit = parse_limit(request)?;
     request.audit(format!("database {}: {}", database.number(), describe_limit(limit)));
-    check_level(request)?;
     let node = request.gateway();
     let listed = || request.server.backend.databases(DatabaseSet::of(&[database])).pop();
     let is_cache = limit.is_some_and(|limit| limit.is_cache);

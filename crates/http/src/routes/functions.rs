@@ -19,7 +19,7 @@ use flotilla_executor::{reply_of, request_of};
 use flotilla_gateway::requests;
 use flotilla_protocol::request::Failure;
 use flotilla_protocol::scan::{PageFill, ScanRequest};
-use flotilla_types::{Feature, Key, KeyAccess, Outcome, Space};
+use flotilla_types::{Key, KeyAccess, Outcome, Space};
 use hyper::StatusCode;
 use serde_json::json;
 use std::sync::Arc;
@@ -32,7 +32,7 @@ const ATTEMPTS_MAX: usize = 8;
 pub(super) async fn list(request: &HttpRequest<'_>) -> Result<Response, Problem> {
     let caller = caller_of(request)?;
     let mut libraries = Vec::new();
-    let mut rest = request.gateway().allows(Feature::Functions).then(Owner::catalogs);
+    let mut rest = Some(Owner::catalogs());
     while let Some(range) = rest {
         let scan = ScanRequest {
             range,
@@ -65,9 +65,6 @@ pub(super) async fn get(request: &HttpRequest<'_>, path: &str) -> Result<Respons
         // An export must get the shared library, even if its user has one of the same name.
         None => Owner::visible_to(&caller).into_iter().rev().collect(),
     };
-    if !request.gateway().allows(Feature::Functions) {
-        return Err(not_found());
-    }
     for owner in owners {
         if let Some(code) = read_code(request, &name, &owner).await? {
             return Ok(Response::new(StatusCode::OK, "application/octet-stream", code));
@@ -137,7 +134,6 @@ async fn change(
     if own != Owner::Shared && own != owner {
         return Err(forbidden());
     }
-    request.require_feature(Feature::Functions, "a library of functions")?;
     let manager = Arc::new(owner.manager());
     let mut call = CallRequest::from_words(manager, Space::DEFAULT, Protocol::Resp2, vec![words]);
     call.is_all_or_nothing = true;

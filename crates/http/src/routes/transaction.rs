@@ -12,8 +12,7 @@ use flotilla_api::{ErrorCode, Problem};
 use flotilla_gateway::requests;
 use flotilla_protocol::request::Failure;
 use flotilla_types::{
-    Change, Feature, Mutation, MutationResult, Operation, OperationResult, Transaction,
-    TransactionResult,
+    Change, MutationResult, Operation, OperationResult, Transaction, TransactionResult,
 };
 
 /// The node returns about this much for each get without reserving memory until it is sent.
@@ -43,9 +42,6 @@ pub(super) async fn transaction(
     if !request.caller.as_ref().is_some_and(|caller| caller.rights.allows_transaction(&transaction))
     {
         return Err(forbidden());
-    }
-    if transaction.operations().filter_map(Operation::mutation).any(Mutation::stores_document) {
-        request.require_feature(Feature::Documents, "a document")?;
     }
     // Reads are safe to repeat, and a reader must not fill the table of ids.
     transaction.request_id = request_id.filter(|_| !transaction.is_read_only());

@@ -15,7 +15,7 @@ use flotilla_host::random::random_bytes;
 use flotilla_network::tls::client_key;
 use flotilla_protocol::access::{Rights, TokenHash};
 use flotilla_protocol::admin::{AdminAction, AdminRequest, AdminStatus, Credentials};
-use flotilla_types::{DatabaseSet, Feature, Space};
+use flotilla_types::{DatabaseSet, Space};
 use hyper::StatusCode;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
@@ -140,7 +140,6 @@ pub(super) async fn update(
     let document: RightsDocument = JsonBody::decode("rights", &body)?.parse()?;
     let names_databases = document.databases.is_some();
     let rights = rights_of(request, &name, document)?;
-    super::databases::check_level(request)?;
     let action = AdminAction::UpdateUser { name: name.clone(), rights };
     if !names_databases {
         check_unconfined(request, &name, &action).await?;
@@ -196,7 +195,6 @@ fn rights_of(
     request
         .audit(format!("user {name}: admin {admin}, read {read:?}, write {write:?}{listed}{role}"));
     if beyond_quota {
-        request.require_feature(Feature::BeyondQuotas, "a user beyond quotas")?;
         if write.is_empty() && !admin {
             let detail = "only a user who may write can exceed a quota: add prefixes to read and \
                           write, '' for all keys";
@@ -212,7 +210,6 @@ fn rights_of(
         is_beyond_quota: beyond_quota,
     };
     let Some(numbers) = databases else { return Ok(rights) };
-    super::databases::check_level(request)?;
     let detail =
         match numbers.into_iter().map(Space::database).collect::<Option<Vec<_>>>().as_deref() {
             None | Some([]) => "invalid databases: expected one or more numbers from 0 to 15",

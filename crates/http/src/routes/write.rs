@@ -7,7 +7,7 @@ use crate::response::Response;
 use flotilla_api::http::{increment_response, put_document, put_response};
 use flotilla_api::{ErrorCode, Problem};
 use flotilla_gateway::requests;
-use flotilla_types::{Change, Feature, Key, Mutation, MutationResult, Ttl};
+use flotilla_types::{Change, Key, Mutation, MutationResult, Ttl};
 use hyper::StatusCode;
 
 pub(super) async fn put(
@@ -43,7 +43,7 @@ pub(super) async fn put(
 fn is_document(request: &HttpRequest<'_>) -> Result<bool, Problem> {
     match request.query.value("type") {
         None | Some(b"string") => Ok(false),
-        Some(b"json") => request.require_feature(Feature::Documents, "a document").map(|()| true),
+        Some(b"json") => Ok(true),
         Some(_) => Err(Problem::new(
             ErrorCode::BadParameter,
             "invalid type: expected json or string; a batch writes collections",

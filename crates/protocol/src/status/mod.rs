@@ -31,7 +31,7 @@ pub struct ClusterStatus {
     /// The number of shards after the splits and merges that are in progress or due.
     #[serde(default)]
     pub shards_planned: u32,
-    /// The number of shards that the cluster keeps at least. 0 from a node of 0.6.0 or earlier.
+    /// The number of shards that the cluster keeps at least.
     #[serde(default)]
     pub shards_min: u32,
     /// Whether shards split only for size, and one node leads them all.
@@ -40,7 +40,7 @@ pub struct ClusterStatus {
     /// Newer features wait for the end of an upgrade. Null if there is none.
     #[serde(default)]
     pub upgrade: Option<UpgradeStatus>,
-    /// Decides which features the cluster has. 0 from a node of 0.4.0 or earlier.
+    /// Decides which features the cluster has.
     #[serde(default)]
     pub format_level: u32,
     /// Whether `rotate-ca` has added an authority, and not retired the old one yet.
@@ -250,6 +250,13 @@ pub struct Location {
     pub replicas: Vec<String>,
 }
 
+impl ShardStatus {
+    fn voters(&self) -> impl Iterator<Item = &str> {
+        let voters = self.replicas.iter().filter(|replica| replica.role == "voter");
+        voters.map(|replica| replica.node.as_str())
+    }
+}
+
 impl ClusterStatus {
     pub fn to_json(&self) -> Bytes {
         serde_json::to_vec(self).expect("plain data with text keys").into()
@@ -273,7 +280,7 @@ impl ClusterStatus {
     /// The number of shards that have a voter with a better rank than their leader.
     pub fn shards_led_elsewhere(&self) -> usize {
         let is_elsewhere = |shard: &&ShardStatus| {
-            let best = json::voters(shard).filter_map(|node| self.leader_rank(node)).min();
+            let best = shard.voters().filter_map(|node| self.leader_rank(node)).min();
             best != shard.leader.as_ref().and_then(|node| self.leader_rank(node))
         };
         self.shards.iter().filter(is_elsewhere).count()

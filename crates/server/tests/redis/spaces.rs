@@ -1,10 +1,7 @@
 //! Databases and large collections through splits, merges, backups and restores.
 
 use super::{Client, start_with};
-use crate::servers::{Server, on_one_thread};
-use flotilla_client::{Client as HttpClient, Method, Request};
-use flotilla_feed::{BackupFormat, BlockError, BlockReader};
-use std::time::Duration;
+use crate::servers::on_one_thread;
 
 const DATABASES: [usize; 3] = [0, 1, 15];
 
@@ -88,42 +85,5 @@ fn backup_has_all_spaces_and_replaces_internal_keys() {
         verify(&mut client).await;
         client.expect(&format!("EVALSHA {script} 0 -> :7")).await;
         target.stop().await;
-    });
-}
-
-/// Takes a backup as `flotilla backup` of 0.2.0 does. Returns its number of keys.
-async fn back_up_as_earlier_client(server: &Server) -> Result<u64, BlockError> {
-    let client = HttpClient::new(vec![server.started.http.into()], Duration::from_secs(30));
-    let request = Request::new(Method::GET, "/v1/backup").header("last-event-id", "");
-    let mut stream = client.stream(&request).await.expect("a stream");
-    let mut reader = BlockReader::default();
-    while let Ok(Some(part)) = stream.next().await {
-        reader.push(&part);
-        while let Some((block, _)) = reader.next_block()? {
-            assert_eq!(block.format, BackupFormat::Strings);
-        }
-    }
-    Ok(reader.finish()?.keys.databases)
-}
-
-#[test]
-fn earlier_client_gets_its_backup_format_unless_that_would_omit_data() {
-    on_one_thread(async |directory| {
-        let (server, address) = start_with(directory.path(), |_| ()).await;
-        let mut client = Client::open(address).await;
-        client.expect("SET a 1 EX 9999 -> +OK\nSETBIT b 9 1 -> :0").await;
-        for (add, remove) in [
-            ("RPUSH c x -> :1", "DEL c -> :1"),
-            ("SELECT 1 -> +OK\nSET c x -> +OK", "DEL c -> :1"),
-            ("SCRIPT LOAD return(7) -> $40", "SCRIPT FLUSH -> +OK"),
-        ] {
-            assert_eq!(back_up_as_earlier_client(&server).await.ok(), Some(2), "{add}");
-            client.expect(add).await;
-            let error = back_up_as_earlier_client(&server).await.expect_err(add).to_string();
-            assert!(error.contains("with the current `flotilla`"), "{add}: {error}");
-            client.expect(remove).await;
-        }
-        assert_eq!(back_up_as_earlier_client(&server).await.ok(), Some(2));
-        server.stop().await;
     });
 }

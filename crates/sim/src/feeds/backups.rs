@@ -12,7 +12,7 @@ use crate::machine::clock::true_time;
 use crate::scenario::{Family, Scenario};
 use crate::trace::Lines;
 use crate::world::{SimEvent, World};
-use flotilla_feed::{Backup, BackupFormat, Block, End, FeedError, Restore, Sequel, ShardCursor};
+use flotilla_feed::{Backup, Block, End, FeedError, Restore, Sequel, ShardCursor};
 use flotilla_gateway::Gateway;
 use flotilla_protocol::keyspace::shard_of;
 use flotilla_protocol::request::{Reply, Request};
@@ -52,8 +52,7 @@ async fn take(port: &Rc<Port>) -> Result<Option<(Vec<Block>, End, Vec<ShardCurso
     loop {
         port.reconnect().await;
         let copy = async {
-            let format = BackupFormat::of(&**port);
-            let mut backup = Backup::open(port.clone(), 1, format, from.as_deref()).await?;
+            let mut backup = Backup::open(port.clone(), 1, from.as_deref()).await?;
             loop {
                 match blocks.push_mut(backup.next_block().await?).sequel.clone() {
                     Sequel::More { id, .. } | Sequel::Point { id, .. } => from = Some(id),
@@ -157,7 +156,7 @@ pub async fn restore(
     loop {
         port.reconnect().await;
         let attempt = async {
-            let mut restore = Restore::begin(port.clone(), 1, blocks[0].format).await?;
+            let mut restore = Restore::begin(port.clone(), 1).await?;
             for block in &blocks {
                 restore.load(block.clone()).await?;
                 if !may_be_open && port.below(blocks.len() as u64) < 2 {

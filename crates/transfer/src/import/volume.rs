@@ -4,7 +4,6 @@ use super::{Kind, stored_size};
 use crate::indexes::ClusterIndexes;
 use anyhow::Context;
 use bytes::Bytes;
-use flotilla_client::ClientError;
 use flotilla_console::Target;
 use flotilla_feed::{IndexInput, IndexShape, IndexSizes};
 use flotilla_input::Index;
@@ -57,12 +56,10 @@ impl Volume {
         if self.0.is_empty() {
             return Ok(Vec::new());
         }
-        let databases: Vec<DatabaseStatus> = match target.get("/v1/databases").await {
-            Ok(body) => serde_json::from_slice(&body).context("invalid response")?,
-            // Earlier releases have no caches.
-            Err(error @ ClientError::Refused(_)) if !error.is_temporary() => Vec::new(),
-            Err(error) => return Err(error).context("cannot read the limits of the databases"),
-        };
+        let response = target.get("/v1/databases").await;
+        let body = response.context("cannot read the limits of the databases")?;
+        let databases: Vec<DatabaseStatus> =
+            serde_json::from_slice(&body).context("invalid response")?;
         let mut lines = Vec::new();
         for DatabaseStatus { db, cache, bytes_allowed, bytes_max, .. } in databases {
             if cache

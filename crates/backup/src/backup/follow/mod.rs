@@ -14,7 +14,7 @@ pub(super) use reports::unfollow;
 use super::blocks::Blocks;
 use super::{BackupArgs, progress_bar};
 use crate::points::{format_time, point_event};
-use crate::record::{Level, name_of, read_known_status};
+use crate::record::{check_level, name_of, read_known_status};
 use crate::settings::{DATABASES_PATH, Settings, USERS_PATH};
 use crate::store::location::{Kind, check_target};
 use crate::store::{ScratchSpace, Store};
@@ -29,7 +29,6 @@ use flotilla_feed::archive::{
     Archive, ArchiveError, FileName, FileWriter, Header, NeededFiles, Point,
 };
 use flotilla_feed::{Block, BlockError};
-use flotilla_types::Feature;
 use spool::Spool;
 use std::cell::Cell;
 use std::path::Path;
@@ -62,7 +61,6 @@ struct Follower<'a> {
     archive: Archive<Store>,
     spool: Spool<Header>,
     name: String,
-    level: Level,
     needed: NeededFiles,
     edited_bytes: Cell<u64>,
     state: watch::Sender<State>,
@@ -95,13 +93,11 @@ pub(super) async fn run(args: &BackupArgs, location: &Path) -> Result<ExitCode, 
     let spool = Spool::new(&spool_dir, options.spool_bytes.0)?;
     store.scratch = ScratchSpace { directory: spool_dir, bytes_max: options.spool_bytes.0 };
     let mut nodes = Failover::new(&args.target, SILENCE_MAX, Duration::MAX).await?;
-    let level = read_known_status(&mut nodes).await?.format_level;
+    read_known_status(&mut nodes).await?;
     let users = nodes.send(&Request::new(Method::GET, USERS_PATH)).await?.body;
     let mut settings = Settings::decode(&users)?;
     // Later requests may fail, and a point must not claim that there are no limits.
-    if Feature::DatabaseSettings.is_allowed_at(level) {
-        settings.set_databases(&nodes.send(&Request::new(Method::GET, DATABASES_PATH)).await?.body);
-    }
+    settings.set_databases(&nodes.send(&Request::new(Method::GET, DATABASES_PATH)).await?.body);
     store.prepare(options.allow_unconditional_writes).await?;
     let archive = Archive(store);
     let (last, id) = read_end(&archive).await.context("cannot continue the archive")?.unzip();
@@ -111,7 +107,6 @@ pub(super) async fn run(args: &BackupArgs, location: &Path) -> Result<ExitCode, 
         archive,
         spool,
         name: options.name.clone().unwrap_or_else(|| name_of(location)),
-        level: Level::new(level),
         needed: NeededFiles::default(),
         edited_bytes: Cell::new(0),
         state: watch::Sender::default(),
@@ -163,7 +158,7 @@ impl Follower<'_> {
         loop {
             match blocks.next(nodes).await {
                 Err(error) if error.is::<BlockError>() => {
-                    self.level.check(nodes).await?;
+                    check_level(nodes).await?;
                     warn(format!("{error}; retrying"));
                     blocks.disconnect();
                     sleep(FAILURE_PAUSE).await;
@@ -189,6 +184,7 @@ impl Follower<'_> {
         let mut nodes = self.nodes.fork();
         let mut blocks = self.blocks(id);
         let mut writer = FileWriter::log(last, self.args.following.interval);
+        writer.pack(&self.archive.0);
         let mut chain_request = None;
         loop {
             // A backup takes a point as soon as it is opened again.
@@ -202,23 +198,18 @@ impl Follower<'_> {
             }
             writer.push(self.next_block(&mut blocks, &mut nodes).await?);
             if writer.is_due(FILE_BYTES) {
-                self.level.check(&nodes).await?;
+                check_level(&nodes).await?;
                 // If the node has just failed, the users of the last point are better than a delay.
                 if let Ok(response) = nodes.send_once(&Request::new(Method::GET, USERS_PATH)).await
                 {
                     settings.set_users(&response.body);
                 }
-                if self.level.has_names(&nodes).await {
-                    writer.pack(&self.archive.0);
-                    if let Ok(response) =
-                        nodes.send_once(&Request::new(Method::GET, DATABASES_PATH)).await
-                    {
-                        settings.set_databases(&response.body);
-                    }
-                    if self.level.allows(Feature::CountedPoints, &nodes).await {
-                        writer.count_databases(settings.listed_keys);
-                    }
+                if let Ok(response) =
+                    nodes.send_once(&Request::new(Method::GET, DATABASES_PATH)).await
+                {
+                    settings.set_databases(&response.body);
                 }
+                writer.count_databases(settings.listed_keys);
                 let (header, file) = writer.finish(&settings.encode());
                 if let Some(request) = chain_request.take_if(|_| header.own_point().is_some()) {
                     writer.end_chain();

@@ -108,20 +108,20 @@ impl Follower<'_> {
             let Some(status) = status.filter(|status| Some(status) != recorded.as_ref()) else {
                 continue;
             };
-            let has_names = self.level.has_names(&nodes).await;
-            match nodes.send(&record::request(&status, has_names)).await {
+            match nodes.send(&record::request(&status)).await {
                 Ok(_) => nodes.note_progress(),
                 Err(error) => warn(format!("the cluster's status lacks a stored point: {error:#}")),
             }
             recorded = Some(status);
-            if has_names && may_have_unnamed {
+            if may_have_unnamed {
                 may_have_unnamed = self.clear_unnamed(&mut nodes).await.is_err();
             }
             sleep(RECORD_INTERVAL).await;
         }
     }
 
-    /// Until an upgrade ends, the record has no name. It may also be that of another archive.
+    /// The cluster may have stored a record without a name, which would be late permanently. It may
+    /// also be that of another archive.
     async fn clear_unnamed(&self, nodes: &mut Failover) -> anyhow::Result<()> {
         let archives = read_status(nodes).await?.archives;
         let Some(unnamed) =

@@ -61,16 +61,15 @@ impl SetShardsArgs {
     }
 }
 
-/// The minimum, and whether the cluster is compact. Earlier releases report neither.
-pub(crate) fn summary(status: &ClusterStatus) -> Option<String> {
+/// The minimum, and whether the cluster is compact.
+pub(crate) fn summary(status: &ClusterStatus) -> String {
     let leaders = status.members().filter(|node| node.leaders > 0);
     let leaders = Vec::from_iter(leaders.map(|node| node.name.as_str()));
-    Some(match (status.shards_min, &leaders[..]) {
-        (0, _) => return None,
+    match (status.shards_min, &leaders[..]) {
         (_, []) if status.compact => "the cluster is compact, but no node leads now".to_owned(),
         (_, [name]) if status.compact => format!("the cluster is compact: {name} is its leader"),
         _ if status.compact => "the cluster is compact: its leaders are gathering".to_owned(),
         (1, _) => "the cluster keeps at least 1 shard, and is not compact".to_owned(),
         (count, _) => format!("the cluster keeps at least {count} shards"),
-    })
+    }
 }

@@ -100,7 +100,7 @@ fn text(status: &ClusterStatus, databases: &[DatabaseStatus]) -> String {
             status.seen_by
         ));
     }
-    lines.extend(super::set_shards::summary(status));
+    lines.push(super::set_shards::summary(status));
     lines.extend(super::prefer_leaders::summary(status));
     if let Some(upgrade) = &status.upgrade {
         lines.push(upgrade_line(upgrade));
@@ -234,15 +234,6 @@ fn hot_slot_lines(HotSlot { slot, shard, by, percent, hottest_keys }: &HotSlot) 
 }
 
 fn archive_lines(status: &ClusterStatus) -> Vec<String> {
-    let mut archives = status.archives.clone();
-    // A node of 0.4.0 has no list.
-    if archives.is_empty() {
-        for (role, point) in
-            ArchiveRole::ALL.into_iter().zip([status.continuous_backup, status.standby])
-        {
-            archives.extend(point.map(|point| ArchiveStatus::new(role, String::new(), point)));
-        }
-    }
     let line = |ArchiveStatus { role, name, point, warning, .. }| {
         let title = if role == ArchiveRole::Backup { "continuous backup" } else { "standby" };
         let mut line = match point.point_ms {
@@ -253,7 +244,7 @@ fn archive_lines(status: &ClusterStatus) -> Vec<String> {
         line.extend(warning.map(|warning| format!("; {warning}")));
         line
     };
-    archives.into_iter().map(line).collect()
+    status.archives.iter().cloned().map(line).collect()
 }
 
 #[cfg(test)]

@@ -59,7 +59,7 @@ const CAUSES: [Check; 8] = [
     ("disk space", disk_space),
 ];
 const OTHERS: [Check; 12] = [
-    ("layout", |facts| (Vec::new(), layout::summary(&facts.status))),
+    ("layout", |facts| (Vec::new(), Some(layout::summary(&facts.status)))),
     ("leaders", |facts| (Vec::new(), prefer_leaders::summary(&facts.status))),
     ("round trips", |facts| (Vec::new(), slow_nodes::longest_round_trip(&facts.status))),
     ("sentinels", sentinels),
@@ -233,7 +233,7 @@ impl Facts {
 }
 
 impl NodeFacts {
-    /// Such as `0.2.0 (format 1)`. `None` while the node starts.
+    /// Such as `0.7.0 (format 6)`. `None` while the node starts.
     fn version(&self) -> Option<String> {
         let labels =
             self.metrics.keys().find_map(|series| series.strip_prefix("flotilla_build_info{"))?;
@@ -619,7 +619,7 @@ struct MemoryUse {
     text: String,
 }
 
-/// `None` for a release without a budget.
+/// `None` while the node starts.
 fn memory_use(name: &str, node: &NodeFacts) -> Option<MemoryUse> {
     let heap = *node.metrics.get("flotilla_memory_heap_bytes")?;
     let budget = *node.metrics.get("flotilla_memory_budget_bytes")?;
@@ -657,13 +657,8 @@ fn versions(facts: &Facts) -> Judgement {
         .map(|(version, nodes)| format!("{version} on {}", nodes.join(", ")))
         .collect();
     let Some((_, (newest, _))) = versions.pop_last() else { return (Vec::new(), None) };
-    let steps = if versions.keys().any(|numbers| numbers.starts_with(&[0, 1])) {
-        "restart them together: 0.1 cannot connect to later releases"
-    } else {
-        "restart one node at a time"
-    };
     let old: Vec<&str> = versions.into_values().flat_map(|(_, nodes)| nodes).collect();
-    let fix = format!("install {newest} on {}, and {steps}", old.join(", "));
+    let fix = format!("install {newest} on {}, and restart one node at a time", old.join(", "));
     (
         (!old.is_empty()).then(|| (texts.join("; "), fix)).into_iter().collect(),
         Some(format!("all nodes run {newest}")),
@@ -671,11 +666,6 @@ fn versions(facts: &Facts) -> Judgement {
 }
 
 fn rebalancing(facts: &Facts) -> Judgement {
-    // Release 0.1 does not report it.
-    let mut versions = facts.responses().filter_map(|(_, node)| node.version());
-    if versions.any(|version| version.starts_with("0.1.")) {
-        return (Vec::new(), None);
-    }
     let problem = || ("paused".to_owned(), "run `flotilla cluster rebalance resume`".to_owned());
     (facts.status.rebalancing.paused.then(problem).into_iter().collect(), Some("on".to_owned()))
 }

@@ -4,7 +4,6 @@ use super::findings::Finding;
 use crate::commands::cluster::set_shards;
 use flotilla_protocol::probes::Micros;
 use flotilla_protocol::status::{ClusterStatus, NodeStatus};
-use flotilla_types::Feature;
 
 /// A node whose threads wake this late waits for a processor. The judge has the same floor.
 const LATE_WAKE: Micros = Micros(20_000);
@@ -12,17 +11,16 @@ const LATE_WAKE: Micros = Micros(20_000);
 const IDLE_FACTOR: u32 = 2;
 
 /// A spread cluster has no fault, so the suggestion is not a warning.
-pub(super) fn summary(status: &ClusterStatus) -> Option<String> {
-    let summary = set_shards::summary(status)?;
-    let could_be_compact = Feature::ShardSetting.is_allowed_at(status.format_level)
-        && status.members().count() <= status.replicas_desired as usize;
+pub(super) fn summary(status: &ClusterStatus) -> String {
+    let summary = set_shards::summary(status);
+    let could_be_compact = status.members().count() <= status.replicas_desired as usize;
     if status.compact || !could_be_compact {
-        return Some(summary);
+        return summary;
     }
-    Some(format!(
+    format!(
         "{summary}; each node has all data, so most loads would be faster after `flotilla cluster \
          set-shards 1`"
-    ))
+    )
 }
 
 pub(super) fn overloaded_leader(status: &ClusterStatus) -> Option<Finding> {

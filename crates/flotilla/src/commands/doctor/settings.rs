@@ -22,11 +22,6 @@ impl NodeFacts {
     fn setting(&self, name: &str) -> Option<&str> {
         self.values_of(name).next()
     }
-
-    /// Releases up to 0.4.0 do not.
-    fn reports_settings(&self) -> bool {
-        self.setting("scripts").is_some()
-    }
 }
 
 pub(super) fn warnings(facts: &Facts) -> Vec<Finding> {
@@ -87,7 +82,7 @@ fn lone_listeners(facts: &Facts) -> Vec<Finding> {
     let members: Vec<_> = facts.status.members().collect();
     let redis = members.iter().filter_map(|node| Some((&*node.name, node.resp.as_deref()?)));
     let mut listeners = vec![("a Redis port", "resp", Vec::from_iter(redis))];
-    if facts.responses().filter(|(_, node)| node.reports_settings()).count() == members.len() {
+    if facts.responses().count() == members.len() {
         let found =
             facts.responses().filter_map(|(name, node)| Some((name, node.setting(SENTINEL)?)));
         listeners.push(("a Sentinel", "sentinel", found.collect()));

@@ -33,7 +33,7 @@ fn healthy() -> Facts {
         "voters": names },
         "nodes": names.map(node), "shards": [shard(0), shard(1)], "moves": [],
         "rebalancing": { "paused": false, "bytes_per_second": 0, "throttled": false },
-        "seen_by": "n1", "authoritative": true,
+        "shards_min": 2, "seen_by": "n1", "authoritative": true,
         "health": { "level": "ok", "can_lose_nodes": 1, "summary": "can lose any 1 node",
         "problems": [], "unreachable": [], "shards_incomplete": 0 },
     });
@@ -118,6 +118,8 @@ fn healthy_cluster_has_one_line_per_check() {
         "disk latency: a log sync takes at most 2.0 ms on average",
         "disk space: at least 50.00 GiB free",
         "replicas: can lose any 1 node",
+        "layout: the cluster keeps at least 2 shards; each node has all data, so most loads would \
+         be faster after `flotilla cluster set-shards 1`",
         "open files: each node may open at least 65536",
         "memory: at least 8.00 GiB available",
         "versions: all nodes run 0.9.0 (format 1)",
@@ -494,14 +496,11 @@ fn advice_for_a_lost_node_has_one_case_in_each_line_and_names_its_sentinel() {
 fn one_shard_is_suggested_only_while_each_node_has_all_data() {
     let suggests = |change: fn(&mut Facts)| {
         let mut facts = healthy();
-        facts.status.shards_min = 2;
-        facts.status.format_level = 6;
         change(&mut facts);
         let all = findings(&facts);
         all.iter().any(|one| one.text.contains("set-shards 1") && one.fix.is_none())
     };
     assert!(suggests(|_| {}));
-    assert!(!suggests(|facts| facts.status.format_level = 5));
     assert!(!suggests(|facts| facts.status.replicas_desired = 1));
     assert!(!suggests(|facts| facts.status.compact = true));
 }

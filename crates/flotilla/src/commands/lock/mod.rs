@@ -11,7 +11,6 @@ use super::{CommandError, Database, Target};
 use anyhow::{Context, anyhow};
 use clap::Args;
 use flotilla_api::http::{TTL_MAX, parse_duration};
-use flotilla_client::ClientError;
 use flotilla_console::output::warn;
 use guard::Guard;
 use indicatif::{ProgressBar, ProgressFinish};
@@ -84,16 +83,7 @@ impl LockArgs {
 
     async fn refuse_cache(&self) -> anyhow::Result<()> {
         let db = self.database.space().number();
-        let databases = match super::db::read(&self.target).await {
-            // Earlier releases and format levels have no caches.
-            Err(error)
-                if let Some(ClientError::Refused(response)) = error.downcast_ref()
-                    && response.status < 500 =>
-            {
-                return Ok(());
-            }
-            databases => databases.context("cannot acquire the lock")?,
-        };
+        let databases = super::db::read(&self.target).await.context("cannot acquire the lock")?;
         anyhow::ensure!(
             !databases.iter().any(|one| one.db == db && one.may_evict),
             "database {db} is a cache, and an evicted lock gets a second holder: use another --db"

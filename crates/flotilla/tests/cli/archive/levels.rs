@@ -1,12 +1,13 @@
-//! A cluster of a later release. A proxy raises the format level in the status of a real node.
+//! Clusters of other releases. A proxy changes the format level in the status of a real node.
 
-use super::site::{Site, catch_up};
+use super::site::{Site, catch_up, stop};
 use crate::block_on;
+use crate::cli::proxy::{self, Action};
 use flotilla_protocol::request::Formats;
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, mpsc};
 
 const REFUSAL: &str = "this flotilla knows only levels up to";
 
@@ -67,5 +68,41 @@ fn backups_refuse_an_unknown_level_also_if_it_rises_meanwhile() {
         true_statuses.store(statuses, Ordering::SeqCst);
         site.fail("backup single", REFUSAL);
         assert!(!site.cluster.path("single").exists());
+    }
+}
+
+#[test]
+fn restores_and_imports_from_redis_refuse_a_low_level_before_they_write() {
+    let source = Site::small();
+    source.succeed("put k v");
+    let (single, archive) = (source.path("single"), source.path("archive"));
+    source.succeed(&format!("backup {single}"));
+    let mut backup = source.back_up(&archive);
+    catch_up(&mut backup);
+    stop(&mut backup);
+
+    let mut site = Site::small();
+    // The oldest releases do not name their level.
+    for status in [r#"{"format_level":5}"#, "{}"] {
+        let (sender, other_requests) = mpsc::channel();
+        let endpoint = proxy::start(&site.cluster, move |head| {
+            if head.starts_with("GET /v1/cluster") {
+                return Action::ok(status);
+            }
+            sender.send(head.clone()).expect("the test waits");
+            Action::Forward(head)
+        });
+        site.variables.insert("FLOTILLA_ENDPOINT", endpoint);
+        for line in [
+            format!("restore {single}"),
+            format!("restore {archive} --users"),
+            format!("restore {archive} --follow"),
+            format!("restore {archive} --promote"),
+            format!("restore {archive} --promote --without-archive"),
+            format!("import --from redis://{}", source.cluster.redis_address()),
+        ] {
+            site.fail(&line, "stop all nodes and start them with this release");
+        }
+        assert_eq!(other_requests.try_iter().find(|head| !head.starts_with("GET ")), None);
     }
 }

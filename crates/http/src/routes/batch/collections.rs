@@ -12,13 +12,12 @@ use flotilla_commands::transfer::{Item, add_commands, parse_items};
 use flotilla_commands::{Answer, CallReply, CallRequest, Caller, ErrorKind};
 use flotilla_executor::{reply_of, request_of};
 use flotilla_gateway::requests;
-use flotilla_types::{Feature, Key, KeyAccess, Operation, OperationResult, Outcome, Ttl, Version};
+use flotilla_types::{Key, KeyAccess, Operation, OperationResult, Outcome, Ttl, Version};
 
 /// Refuses the whole batch, like any malformed operation.
 pub(super) fn check(request: &HttpRequest<'_>, ops: &[BatchOp]) -> Result<(), Problem> {
     for (place, op) in ops.iter().enumerate() {
         let BatchOp::PutCollection(put) = op else { continue };
-        request.require_feature(Feature::Calls, "a collection")?;
         if request.idempotency_key()?.is_some() {
             return Err(not_built("the header Idempotency-Key on a put with items"));
         }

@@ -22,7 +22,7 @@ use flotilla_protocol::access::KeyAccess;
 use flotilla_protocol::recipient::Recipient;
 use flotilla_protocol::request::{Failure, FailureReason};
 use flotilla_protocol::terms::Relief;
-use flotilla_types::{Change, Feature, Key, Mutation, MutationResult, Outcome, Permit, RequestId};
+use flotilla_types::{Change, Key, Mutation, MutationResult, Outcome, Permit, RequestId};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -88,9 +88,6 @@ pub(super) async fn batch(
     let ops = parse_operations(&mut permit, request.memory_deadline(), parse).await?;
     drop(json);
     collections::check(request, &ops)?;
-    if ops.iter().any(|op| matches!(op, BatchOp::Write(write) if write.stores_document())) {
-        request.require_feature(Feature::Documents, "a document")?;
-    }
     let deadline = Instant::now() + request.time_left()?;
     let budget = &request.server.unread.responses;
     let permit = RefCell::new(permit);

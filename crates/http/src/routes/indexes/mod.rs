@@ -23,7 +23,7 @@ use flotilla_protocol::request::Failure;
 use flotilla_protocol::status::IndexStatus;
 use flotilla_search::limits::DEFINITION_BYTES_MAX;
 use flotilla_searcher::{Access, Error, Index, Searcher};
-use flotilla_types::{Feature, Rng};
+use flotilla_types::Rng;
 use hyper::StatusCode;
 use serde_json::{Value, json};
 use std::cell::RefCell;
@@ -37,15 +37,13 @@ struct Indexes<'a> {
 /// `GET /v1/indexes`
 pub(super) async fn list(request: &HttpRequest<'_>) -> Result<Response, Problem> {
     let mut listed = Vec::new();
-    if request.gateway().allows(Feature::Search) {
-        let indexes = Indexes::of(request)?;
-        let add = |index: Index| {
-            if indexes.allows(&index, Access::Search) {
-                listed.push(describe(&index).to_string());
-            }
-        };
-        indexes.searcher()?.for_each(request.space, add).await.map_err(problem)?;
-    }
+    let indexes = Indexes::of(request)?;
+    let add = |index: Index| {
+        if indexes.allows(&index, Access::Search) {
+            listed.push(describe(&index).to_string());
+        }
+    };
+    indexes.searcher()?.for_each(request.space, add).await.map_err(problem)?;
     json_response(request, format!("{{\"indexes\":[{}]}}\n", listed.join(",")).into_bytes())
 }
 
@@ -104,7 +102,6 @@ pub(super) async fn delete(request: &HttpRequest<'_>, name: &str) -> Result<Resp
 
 impl<'a> Indexes<'a> {
     fn of(request: &'a HttpRequest<'a>) -> Result<Indexes<'a>, Problem> {
-        request.require_feature(Feature::Search, "an index")?;
         let seed =
             random_bytes().map_err(|error| Problem::new(ErrorCode::Internal, error.to_string()))?;
         Ok(Indexes { request, rng: RefCell::new(Rng::new(u64::from_le_bytes(seed))) })

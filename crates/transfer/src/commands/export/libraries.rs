@@ -1,6 +1,7 @@
 //! The libraries of functions, which follow the keys in an export of the whole cluster.
 
 use super::RETRY_FOR;
+use crate::indexes::has_code;
 use anyhow::Context;
 use flotilla_api::ErrorCode;
 use flotilla_api::http::{encode_segment, write_bytes_field, write_json_string};
@@ -21,26 +22,20 @@ struct Listed {
 }
 
 pub(super) async fn write(client: &Client, out: &mut impl Write) -> anyhow::Result<()> {
-    // Earlier releases have neither functions nor this route.
-    let Some(response) = get(client, "/v1/functions", ErrorCode::NoRoute).await? else {
-        return Ok(());
-    };
+    let response = get(client, "/v1/functions").await?.into_success()?;
     let list: List = serde_json::from_slice(&response.body).context("invalid response")?;
     for Listed { name } in list.libraries {
         let path = format!("/v1/functions/{}", encode_segment(name.as_bytes()));
-        let Some(code) = get(client, &path, ErrorCode::LibraryAbsent).await? else { continue };
-        write_line(out, &name, &code.body)?;
+        let response = get(client, &path).await?;
+        if !has_code(&response, ErrorCode::LibraryAbsent) {
+            write_line(out, &name, &response.into_success()?.body)?;
+        }
     }
     Ok(())
 }
 
-/// `None` if the cluster responds with the code `absent`.
-async fn get(client: &Client, path: &str, absent: ErrorCode) -> anyhow::Result<Option<Response>> {
-    let response = Retry::new(RETRY_FOR).send(client, &Request::new(Method::GET, path)).await?;
-    if response.problem().is_some_and(|problem| problem.code == absent.as_str()) {
-        return Ok(None);
-    }
-    Ok(Some(response.into_success()?))
+async fn get(client: &Client, path: &str) -> anyhow::Result<Response> {
+    Ok(Retry::new(RETRY_FOR).send(client, &Request::new(Method::GET, path)).await?)
 }
 
 pub(super) fn write_line(out: &mut impl Write, name: &str, code: &[u8]) -> anyhow::Result<()> {

@@ -21,9 +21,9 @@ use crate::left_out::Tolerance;
 use crate::scan::{Scan, ScanRequest};
 use anyhow::{Context, anyhow, bail};
 use clap::Args;
+use flotilla_api::FOREIGN_DATABASE;
 use flotilla_api::http::parse_database;
 use flotilla_api::printable::describe_key;
-use flotilla_api::{ErrorCode, FOREIGN_DATABASE};
 use flotilla_backup::replay::ReplayArgs;
 use flotilla_client::{Client, ClientError};
 use flotilla_console::output::warn;
@@ -191,7 +191,6 @@ async fn report_gaps(client: &Client, scans: Vec<ScanRequest>) -> anyhow::Result
                     }
                 }
             }
-            Err(error) if lacks_database(space, &error) => break,
             Err(error) if is_foreign(&error) => {}
             Err(error) => {
                 warn(format!("the export is written, but its gaps are unknown: {error:#}"));
@@ -200,13 +199,6 @@ async fn report_gaps(client: &Client, scans: Vec<ScanRequest>) -> anyhow::Result
         }
     }
     Ok(())
-}
-
-/// A cluster has only database 0 until its upgrade from an earlier release is finished.
-fn lacks_database(space: Space, error: &anyhow::Error) -> bool {
-    let Some(ClientError::Refused(response)) = error.downcast_ref() else { return false };
-    let codes = [ErrorCode::UnknownParameter, ErrorCode::UpgradeUnfinished].map(ErrorCode::as_str);
-    !space.is_default() && response.problem().is_some_and(|problem| codes.contains(&&*problem.code))
 }
 
 /// Whether the user is confined to other databases.
@@ -351,7 +343,6 @@ async fn write(
         let keys_before = progress.keys;
         let may_skip = foreign.len() + 1 < selection.scans.len();
         match write_database(client, request, &mut out, &mut progress).await {
-            Err(error) if lacks_database(request.space, &error) => break,
             Err(error) if may_skip && progress.keys == keys_before && is_foreign(&error) => {
                 foreign.push(request.space.number().to_string());
                 // At once, because a run that continues after a later key does not come here.
@@ -377,7 +368,6 @@ async fn write(
     }
     for &space in &selection.databases {
         match indexes::write_those_of_cluster(client, space, selection, &mut out).await {
-            Err(error) if lacks_database(space, &error) => break,
             // Its keys are listed as left out.
             Err(error) if is_foreign(&error) => {}
             Err(error) if may_skip && damage_of(&error).is_some() => {

@@ -10,35 +10,16 @@ use flotilla_input::{Record, Records};
 use flotilla_types::{ClusterId, ValueType};
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
-use std::fs::File;
-use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 const FORMAT: u32 = 2;
-/// Format 1 has the checksum of this many bytes before its offset.
-const SAMPLE_BYTES: u64 = 4 << 10;
 
 #[derive(Serialize, Deserialize)]
 struct Saved {
     cluster_id: ClusterId,
-    #[serde(flatten)]
-    progress: Progress,
-}
-
-#[derive(Serialize, Deserialize)]
-#[serde(untagged)]
-enum Progress {
-    Records {
-        format: u32,
-        records: u64,
-        checksum: u32,
-    },
-    /// Format 1, of releases that read only one JSON object per line.
-    Lines {
-        offset: u64,
-        lines: u64,
-        sample: u32,
-    },
+    format: u32,
+    records: u64,
+    checksum: u32,
 }
 
 /// The first records of the input.
@@ -73,7 +54,7 @@ impl StateFile {
                 input.display(),
                 saved.cluster_id
             ),
-            Some(saved) => saved.progress.skip(input, records)?,
+            Some(saved) => saved.skip(records)?,
         };
         let Some(acknowledged) = acknowledged else {
             bail!(
@@ -109,8 +90,8 @@ impl StateFile {
         if records == 0 {
             return;
         }
-        let progress = Progress::Records { format: FORMAT, records, checksum };
-        if let Err(error) = save(&self.path, &Saved { cluster_id: self.cluster_id, progress })
+        let saved = Saved { cluster_id: self.cluster_id, format: FORMAT, records, checksum };
+        if let Err(error) = save(&self.path, &saved)
             && !self.has_warned
         {
             self.has_warned = true;
@@ -123,28 +104,16 @@ impl StateFile {
     }
 }
 
-impl Progress {
+impl Saved {
     /// Reads the acknowledged records. `None` if they are not the same as before.
-    fn skip(&self, path: &Path, input: &mut Records) -> anyhow::Result<Option<Position>> {
+    fn skip(&self, input: &mut Records) -> anyhow::Result<Option<Position>> {
+        let Saved { format, records, checksum, .. } = *self;
         let mut position = Position::default();
-        let is_same = match *self {
-            Progress::Records { format, records, checksum } => {
-                while position.records < records {
-                    let Some(record) = input.read()? else { break };
-                    position = position.after(&record);
-                }
-                format == FORMAT && position == Position { records, checksum }
-            }
-            Progress::Lines { offset, lines, sample } => {
-                let mut line = 0;
-                while line < lines {
-                    let Some(record) = input.read()? else { break };
-                    position = position.after(&record);
-                    line = record.line;
-                }
-                line == lines && sample_before(path, offset) == Some(sample)
-            }
-        };
+        while position.records < records {
+            let Some(record) = input.read()? else { break };
+            position = position.after(&record);
+        }
+        let is_same = format == FORMAT && position == Position { records, checksum };
         Ok(is_same.then_some(position))
     }
 }
@@ -159,7 +128,7 @@ impl Position {
             None if record.is_document => ValueType::Json as u8,
             None => 0,
         };
-        // Strings of database 0 have the checksums of earlier releases.
+        // The stored checksum omits the place of a string in database 0.
         let place = [record.space.number(), value_type];
         let place = if place == [0, 0] { &[][..] } else { &place };
         let parts = [numbers.as_flattened(), &record.key, &record.value, place];
@@ -168,22 +137,15 @@ impl Position {
     }
 }
 
-fn sample_before(path: &Path, offset: u64) -> Option<u32> {
-    let count = offset.min(SAMPLE_BYTES);
-    let mut bytes = vec![0; count as usize];
-    File::open(path).ok()?.read_exact_at(&mut bytes, offset - count).ok()?;
-    Some(crc32c::crc32c(&bytes))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use flotilla_input::InputOptions;
+    use std::fs::File;
 
     const LINES: &str = "{\"key\":\"a\",\"value\":\"1\"}\n{\"key\":\"b\",\"value\":\"2\"}\n";
-    /// Both have acknowledged the first of these lines.
-    const FORMAT_1: &str = r#"{"cluster_id":"1","offset":24,"lines":1,"sample":3620062353}"#;
-    const FORMAT_2: &str = r#"{"cluster_id":"1","format":2,"records":1,"checksum":386966672}"#;
+    /// It has acknowledged the first of these lines.
+    const SAVED: &str = r#"{"cluster_id":"1","format":2,"records":1,"checksum":386966672}"#;
 
     fn resume(path: &Path, content: &str, cluster: u128) -> anyhow::Result<(StateFile, Records)> {
         std::fs::write(path, content)?;
@@ -212,7 +174,7 @@ mod tests {
     fn import_of_strings_does_not_continue_as_one_of_documents() -> anyhow::Result<()> {
         let dir = tempfile::tempdir()?;
         let path = dir.path().join("keys");
-        std::fs::write(with_suffix(&path, ".import"), FORMAT_2)?;
+        std::fs::write(with_suffix(&path, ".import"), SAVED)?;
         let documents = LINES.replace("\"value\"", "\"type\":\"json\",\"value\"");
         let error = resume(&path, &documents, 1).err().expect("refused");
         assert!(error.to_string().contains("has changed"), "{error}");
@@ -223,18 +185,27 @@ mod tests {
     fn import_continues_only_with_same_file_and_cluster() -> anyhow::Result<()> {
         let dir = tempfile::tempdir()?;
         let path = dir.path().join("keys");
-        for saved in [FORMAT_1, FORMAT_2] {
-            std::fs::write(with_suffix(&path, ".import"), saved)?;
-            let (state, mut records) = resume(&path, LINES, 1)?;
-            assert_eq!(state.acknowledged_records(), 1);
-            assert_eq!(records.read()?.expect("a record").key, b"b");
-            let error = |content: &str, cluster| {
-                resume(&path, content, cluster).err().expect("refused").to_string()
-            };
-            assert!(error(LINES, 2).contains("another cluster"));
-            assert!(error(&LINES.replace('1', "9"), 1).contains("has changed"));
-            assert!(error("", 1).contains("has changed"));
-        }
+        std::fs::write(with_suffix(&path, ".import"), SAVED)?;
+        let (state, mut records) = resume(&path, LINES, 1)?;
+        assert_eq!(state.acknowledged_records(), 1);
+        assert_eq!(records.read()?.expect("a record").key, b"b");
+        let error = |content: &str, cluster| {
+            resume(&path, content, cluster).err().expect("refused").to_string()
+        };
+        assert!(error(LINES, 2).contains("another cluster"));
+        assert!(error(&LINES.replace('1', "9"), 1).contains("has changed"));
+        assert!(error("", 1).contains("has changed"));
+        Ok(())
+    }
+
+    #[test]
+    fn state_of_another_layout_is_refused() -> anyhow::Result<()> {
+        let dir = tempfile::tempdir()?;
+        let path = dir.path().join("keys");
+        let saved = r#"{"cluster_id":"1","offset":24,"lines":1,"sample":3620062353}"#;
+        std::fs::write(with_suffix(&path, ".import"), saved)?;
+        let error = resume(&path, LINES, 1).err().expect("refused");
+        assert!(error.to_string().contains("delete it to start again"), "{error}");
         Ok(())
     }
 }

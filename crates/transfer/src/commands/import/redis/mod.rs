@@ -19,7 +19,7 @@ use flotilla_console::output::warn;
 use flotilla_console::resume::interruption;
 use flotilla_input::Index;
 use flotilla_redis_source::{Activity, Libraries, Mode, Source};
-use flotilla_types::{Feature, Space};
+use flotilla_types::Space;
 use indicatif::{HumanCount, ProgressBar};
 use std::collections::BTreeSet;
 use std::io::IsTerminal;
@@ -46,13 +46,10 @@ struct Migration<'a> {
 
 pub(super) async fn run(args: &ImportArgs, url: &str) -> Result<(), CommandError> {
     let address = options::address_of(args, url).map_err(CommandError::Usage)?;
-    let format_level = args.target.format_level().await?;
+    args.target.check_level_for_loading().await?;
     let mode = if args.follow { Mode::Follow } else { Mode::Once };
     let mut source = Source::open(address, options::sentinel(args), mode, args.retry_for).await?;
     source.check_item_deadlines().await?;
-    if Feature::Documents.is_allowed_at(format_level) {
-        source.include_documents();
-    }
     let mut migration = Migration {
         args,
         at_start: source.activity().await?,
