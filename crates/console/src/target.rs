@@ -26,13 +26,7 @@ use std::time::{Duration, Instant};
 pub struct Target {
     /// URLs of one or more nodes. If one does not respond, the next one is tried [default: the node
     /// on this machine, or http://127.0.0.1:7070].
-    #[arg(
-        long,
-        alias = "endpoints",
-        value_name = "URL,URL",
-        value_delimiter = ',',
-        env = "FLOTILLA_ENDPOINT"
-    )]
+    #[arg(long, value_name = "URL,URL", value_delimiter = ',', env = "FLOTILLA_ENDPOINT")]
     pub(crate) endpoint: Vec<Endpoint>,
     /// How long to wait for the cluster, over all endpoints.
     #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "5s")]

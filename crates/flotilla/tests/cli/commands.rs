@@ -158,7 +158,7 @@ fn commands_work_on_demo_cluster() {
         "--json",
     ];
     // --leader-direct also reads the status of the cluster from these endpoints.
-    for extra in [["--leader-direct", "--endpoints", &all], ["--rate=1000", "--endpoint", &all]] {
+    for extra in [["--leader-direct", "--endpoint", &all], ["--rate=1000", "--endpoint", &all]] {
         // A node with a slow disk hands over its leaderships.
         let attempt = || {
             Some(flotilla(&[&bench[..], &extra].concat()))

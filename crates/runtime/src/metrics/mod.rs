@@ -202,16 +202,6 @@ fn write_requests(
             "Memory used by the bodies of client requests.",
             admission.bytes() as u64,
         ),
-        Sample::gauge(
-            "flotilla_http_requests_in_flight",
-            "Deprecated: use flotilla_requests_in_flight.",
-            admission.requests() as u64,
-        ),
-        Sample::gauge(
-            "flotilla_http_body_bytes",
-            "Deprecated: use flotilla_requests_in_flight_bytes.",
-            admission.bytes() as u64,
-        ),
         Sample::counter(
             "flotilla_read_rounds_total",
             "Leadership confirmations started for reads.",

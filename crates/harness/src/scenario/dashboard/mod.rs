@@ -110,7 +110,7 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
         "500",
         "--duration",
         "10m",
-        "--endpoints",
+        "--endpoint",
         &cluster.endpoints(),
     ]);
     let mut bench =
