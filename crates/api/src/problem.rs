@@ -2,6 +2,7 @@
 
 use crate::ErrorCode;
 use crate::http::write_bytes_field;
+use std::fmt::NumBuffer;
 
 pub const CONTENT_TYPE: &str = "application/problem+json";
 
@@ -23,7 +24,7 @@ impl Problem {
     pub fn to_json(&self) -> Vec<u8> {
         let mut json = Vec::with_capacity(96 + self.detail.len());
         json.extend_from_slice(b"{\"status\":");
-        json.extend_from_slice(itoa::Buffer::new().format(self.code.status()).as_bytes());
+        json.extend_from_slice(self.code.status().format_into(&mut NumBuffer::new()).as_bytes());
         for (name, text) in [
             ("title", self.code.title()),
             ("detail", self.detail.as_str()),

@@ -53,12 +53,10 @@ pub(super) fn parse_host(host: &[u8]) -> Result<Authority, Problem> {
 pub(super) fn check_host(host: &Authority, names: &[String]) -> Result<(), Problem> {
     let name = host.host();
     let literal = name.strip_circumfix('[', ']').unwrap_or(name);
-    let absolute = name.strip_suffix('.').unwrap_or(name);
+    let absolute = name.trim_suffix('.');
     let is_own = literal.parse::<IpAddr>().is_ok()
         || absolute.eq_ignore_ascii_case("localhost")
-        || names
-            .iter()
-            .any(|own| own.strip_suffix('.').unwrap_or(own).eq_ignore_ascii_case(absolute));
+        || names.iter().any(|own| own.trim_suffix('.').eq_ignore_ascii_case(absolute));
     if is_own {
         Ok(())
     } else {

@@ -12,6 +12,7 @@ use flotilla_protocol::request::{Cause, Failure, FailureReason};
 use flotilla_types::{Outcome, Permit, Timestamp, ValueType, Version};
 use hyper::header::{HeaderMap, HeaderValue};
 use hyper::{Method, StatusCode};
+use std::fmt::NumBuffer;
 use std::rc::Rc;
 
 /// Without a charset, some clients decode `text/*` as Latin-1.
@@ -145,7 +146,7 @@ impl Response {
             head.extend_from_slice(b"\r\n");
         };
         self.for_each_header(date, &mut add);
-        add("content-length", itoa::Buffer::new().format(self.body.len()).as_bytes());
+        add("content-length", self.body.len().format_into(&mut NumBuffer::new()).as_bytes());
         head.extend_from_slice(b"\r\n");
     }
 
@@ -175,7 +176,6 @@ impl Response {
 
     /// Calls `add` with each header, except for the framing of the body.
     fn for_each_header(&self, date: &HeaderValue, mut add: impl FnMut(&'static str, &[u8])) {
-        let mut digits = itoa::Buffer::new();
         add("date", date.as_bytes());
         if let Some(content_type) = self.content_type {
             add("content-type", content_type.as_bytes());
@@ -186,7 +186,7 @@ impl Response {
             add("etag", &tag);
         }
         if let Some(deadline) = self.expires_at {
-            add(EXPIRES_HEADER, digits.format(deadline.0).as_bytes());
+            add(EXPIRES_HEADER, deadline.0.format_into(&mut NumBuffer::new()).as_bytes());
         }
         if let Some(value_type) = self.value_type {
             add(TYPE_HEADER, value_type.name().as_bytes());
@@ -198,10 +198,10 @@ impl Response {
             add("allow", allow.as_bytes());
         }
         if let Some(lag_ms) = self.lag_ms {
-            add(LAG_HEADER, digits.format(lag_ms).as_bytes());
+            add(LAG_HEADER, lag_ms.format_into(&mut NumBuffer::new()).as_bytes());
         }
         if let Some(seconds) = self.retry_after_seconds {
-            add("retry-after", digits.format(seconds).as_bytes());
+            add("retry-after", seconds.format_into(&mut NumBuffer::new()).as_bytes());
         }
         for (name, value) in self.headers {
             add(name, value.as_bytes());

@@ -199,7 +199,7 @@ impl Source {
         let has_owner = |slot| primaries.values().any(|holdings| holdings.owns(slot));
         let is_known = !primaries.is_empty() && primaries == self.primaries;
         if !is_known && let Some(Slot(slot)) = all_slots().find(|slot| !has_owner(*slot)) {
-            let cause = failure.map(|error| format!(": {error:#}")).unwrap_or_default();
+            let cause = failure.map_or_default(|error| format!(": {error:#}"));
             bail!(Unavailable(format!("slot {slot} of the Redis Cluster has no primary{cause}")));
         }
         self.primaries = primaries;

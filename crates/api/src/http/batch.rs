@@ -22,6 +22,7 @@ use serde::Deserialize;
 use serde::de::{Deserializer, IgnoredAny, SeqAccess, Visitor};
 use serde_json::value::RawValue;
 use std::fmt;
+use std::fmt::NumBuffer;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
@@ -218,7 +219,9 @@ fn write_result(pieces: &mut Pieces, result: &BatchResult, write_summary: WriteS
         }
         BatchResult::Failed { problem, outcome, present } => {
             json.extend_from_slice(b"{\"status\":");
-            json.extend_from_slice(itoa::Buffer::new().format(problem.code.status()).as_bytes());
+            json.extend_from_slice(
+                problem.code.status().format_into(&mut NumBuffer::new()).as_bytes(),
+            );
             json.push(b',');
             write_bytes_field(json, "code", problem.code.as_str().as_bytes());
             json.push(b',');

@@ -6,10 +6,11 @@
 
 use crate::{ErrorCode, Problem};
 use flotilla_types::{Match, Version};
+use std::fmt::NumBuffer;
 
 pub fn write_etag(out: &mut Vec<u8>, version: Version) {
     out.push(b'"');
-    out.extend_from_slice(itoa::Buffer::new().format(version.0).as_bytes());
+    out.extend_from_slice(version.0.format_into(&mut NumBuffer::new()).as_bytes());
     out.push(b'"');
 }
 

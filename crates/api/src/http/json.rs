@@ -7,6 +7,7 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use serde::Deserialize;
 use std::borrow::Cow;
+use std::fmt::NumBuffer;
 
 const SHORT_BYTES_MAX: usize = 1 << 10;
 /// JSON allows these in strings, but clients such as Python's `iter_lines` take them for line ends.
@@ -74,7 +75,7 @@ pub(super) fn write_number_field(out: &mut Vec<u8>, name: &str, number: u64) {
     out.extend_from_slice(b",\"");
     out.extend_from_slice(name.as_bytes());
     out.extend_from_slice(b"\":");
-    out.extend_from_slice(itoa::Buffer::new().format(number).as_bytes());
+    out.extend_from_slice(number.format_into(&mut NumBuffer::new()).as_bytes());
 }
 
 /// Appends a string with its quotes (RFC 8259, section 7).

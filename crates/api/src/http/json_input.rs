@@ -59,7 +59,7 @@ pub fn parse_json<'de, T: Deserialize<'de>>(text: &'de str) -> Result<T, JsonErr
     // Tracking the path allocates for each field, so only a second pass does it.
     let mut deserializer = serde_json::Deserializer::from_str(text);
     let tracked = serde_path_to_error::deserialize::<_, Object<T>>(&mut deserializer);
-    let path = tracked.err().map(|error| error.path().to_string()).unwrap_or_default();
+    let path = tracked.err().map_or_default(|error| error.path().to_string());
     Err(JsonError {
         path: shorten(path.trim_end_matches(['.', '?'])),
         reason: shorten(&reason_of(&error)),

@@ -2,6 +2,7 @@
 
 use super::json::{write_bytes_field, write_number_field};
 use flotilla_types::{Key, Version};
+use std::fmt::NumBuffer;
 
 /// `{"key":...,"version":...}`, with `key_b64` if the key is not UTF-8.
 pub fn put_response(key: &Key, version: Version) -> Vec<u8> {
@@ -16,8 +17,8 @@ pub fn put_response(key: &Key, version: Version) -> Vec<u8> {
 /// `{"value":...,"version":...,"value_text":"..."}`. JavaScript rounds numbers above 2^53.
 pub fn increment_response(value: i64, version: Version) -> Vec<u8> {
     let mut json = Vec::with_capacity(96);
-    let mut digits = itoa::Buffer::new();
-    let digits = digits.format(value).as_bytes();
+    let mut digits = NumBuffer::new();
+    let digits = value.format_into(&mut digits).as_bytes();
     json.extend_from_slice(b"{\"value\":");
     json.extend_from_slice(digits);
     write_number_field(&mut json, "version", version.0);

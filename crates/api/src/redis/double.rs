@@ -1,5 +1,7 @@
 //! Floating-point numbers in replies.
 
+use std::fmt::NumBuffer;
+
 /// Whole numbers up to here are printed with all their digits.
 const INTEGER_MAX: f64 = (1u64 << 62) as f64;
 
@@ -12,7 +14,7 @@ pub fn format_double(number: f64) -> String {
         return number.to_string();
     }
     if number.abs() <= INTEGER_MAX && number as i64 as f64 == number {
-        return itoa::Buffer::new().format(number as i64).into();
+        return (number as i64).format_into(&mut NumBuffer::new()).into();
     }
     let scientific = format!("{number:e}");
     let (mantissa, exponent) = scientific.split_once('e').expect("the format has an exponent");

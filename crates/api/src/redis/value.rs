@@ -3,6 +3,7 @@
 use super::format_double;
 use bytes::Bytes;
 use std::fmt::Display;
+use std::fmt::NumBuffer;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Protocol {
@@ -57,7 +58,7 @@ impl Value {
 
     /// Begins an array whose items the caller writes.
     pub fn write_array_start(length: usize, out: &mut Vec<u8>) {
-        write_number(b'*', length, out);
+        write_length(b'*', length, out);
     }
 
     /// Writes what [`Value::Bulk`] would.
@@ -71,7 +72,7 @@ impl Value {
         match self {
             Value::Status(text) => write_line(b'+', text, out),
             Value::Error(text) => write_untrusted_line(b'-', text.as_bytes(), out),
-            Value::Integer(number) => write_number(b':', *number, out),
+            Value::Integer(number) => write_integer(*number, out),
             Value::Bulk(bytes) => write_bytes(b'$', bytes, out),
             Value::Text(text) if is_resp3 => {
                 write_bytes(b'=', format!("txt:{text}").as_bytes(), out)
@@ -90,7 +91,7 @@ impl Value {
             Value::Double(number) => write_bytes(b'$', format_double(*number).as_bytes(), out),
             Value::Boolean(true) if is_resp3 => write_line(b'#', "t", out),
             Value::Boolean(false) if is_resp3 => write_line(b'#', "f", out),
-            Value::Boolean(is_true) => write_number(b':', u8::from(*is_true), out),
+            Value::Boolean(is_true) => write_integer(i64::from(*is_true), out),
             Value::BigNumber(digits) if is_resp3 => write_untrusted_line(b'(', digits, out),
             Value::Verbatim(format, text) if is_resp3 => {
                 write_bytes(b'=', &[&format[..], b":", text].concat(), out)
@@ -115,7 +116,7 @@ impl Value {
 }
 
 fn write_items(kind: u8, items: &[Value], protocol: Protocol, out: &mut Vec<u8>) {
-    write_number(kind, items.len(), out);
+    write_length(kind, items.len(), out);
     for item in items {
         item.write(protocol, out);
     }
@@ -123,8 +124,8 @@ fn write_items(kind: u8, items: &[Value], protocol: Protocol, out: &mut Vec<u8>)
 
 fn write_map_start(pairs: usize, protocol: Protocol, out: &mut Vec<u8>) {
     match protocol {
-        Protocol::Resp2 => write_number(b'*', 2 * pairs, out),
-        Protocol::Resp3 => write_number(b'%', pairs, out),
+        Protocol::Resp2 => write_length(b'*', 2 * pairs, out),
+        Protocol::Resp3 => write_length(b'%', pairs, out),
     }
 }
 
@@ -141,12 +142,16 @@ fn write_line(kind: u8, text: &str, out: &mut Vec<u8>) {
     out.extend_from_slice(b"\r\n");
 }
 
-fn write_number(kind: u8, number: impl itoa::Integer, out: &mut Vec<u8>) {
-    write_line(kind, itoa::Buffer::new().format(number), out);
+fn write_length(kind: u8, length: usize, out: &mut Vec<u8>) {
+    write_line(kind, length.format_into(&mut NumBuffer::new()), out);
+}
+
+fn write_integer(number: i64, out: &mut Vec<u8>) {
+    write_line(b':', number.format_into(&mut NumBuffer::new()), out);
 }
 
 fn write_bytes(kind: u8, bytes: &[u8], out: &mut Vec<u8>) {
-    write_number(kind, bytes.len(), out);
+    write_length(kind, bytes.len(), out);
     out.reserve(bytes.len() + 2);
     out.extend_from_slice(bytes);
     out.extend_from_slice(b"\r\n");

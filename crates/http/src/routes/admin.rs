@@ -171,7 +171,7 @@ pub(super) async fn finish_upgrade(request: &HttpRequest<'_>) -> Result<Response
 }
 
 fn parse_shard(id: &str) -> Result<u32, Problem> {
-    let digits = id.strip_prefix('s').unwrap_or(id);
+    let digits = id.trim_prefix('s');
     // `parse` would accept a sign.
     if digits.bytes().all(|byte| byte.is_ascii_digit())
         && let Ok(shard) = digits.parse()

@@ -177,7 +177,7 @@ fn check_scripts(request: &HttpRequest<'_>) -> Result<(), Problem> {
 
 fn caller_of(request: &HttpRequest<'_>) -> Result<Caller, Problem> {
     let caller = request.caller.as_ref().ok_or_else(forbidden)?;
-    let user = caller.user.as_ref().map(|(name, _)| name.clone()).unwrap_or_default();
+    let user = caller.user.as_ref().map_or_default(|(name, _)| name.clone());
     Ok(Caller { user: user.into(), rights: caller.rights.clone(), client: 0 })
 }
 

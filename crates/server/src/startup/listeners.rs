@@ -98,11 +98,7 @@ impl Listeners {
         self.threads.iter().map(AsyncThread::spawner).collect()
     }
 
-    pub(super) fn answer_probes(
-        &mut self,
-        listener: Listener,
-        progress: &StartProgress,
-    ) {
+    pub(super) fn answer_probes(&mut self, listener: Listener, progress: &StartProgress) {
         let http = HttpShared::new(Arc::clone(&self.admission), self.options.clone());
         let mut accept = AcceptLoop::new(Arc::clone(&self.admission), &self.options);
         for thread in &self.threads {

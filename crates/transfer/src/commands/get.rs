@@ -79,7 +79,7 @@ impl GetArgs {
             write_whole(&mut text, item_of(&key, &response)?, &response);
             print_json(&text)?;
         } else if std::io::stdout().is_terminal() {
-            let value = response.body.strip_suffix(b"\n").unwrap_or(&response.body);
+            let value = response.body.trim_suffix(b"\n");
             print((escape_value(value) + "\n").as_bytes())?;
         } else {
             print(&response.body)?;

@@ -94,7 +94,7 @@ impl ImportPlan {
                 Err(BatchError::Temporary(error)) => error,
             };
             if !retry.pause().await {
-                let line = puts.first().map(Put::describe).unwrap_or_default();
+                let line = puts.first().map_or_default(Put::describe);
                 return Err(failure
                     .context(format!("cannot write {line}: retried for {:?}", self.retry_for)));
             }

@@ -86,7 +86,7 @@ impl<'a> Found<'a> {
     fn of(result: &Members<'a>) -> Found<'a> {
         let key = match result.get("key") {
             Some(key) => text_of(key).into_bytes(),
-            None => result.get("key_b64").map(decode).unwrap_or_default(),
+            None => result.get("key_b64").map_or_default(decode),
         };
         let members_of =
             |value| Members::of(value).unwrap_or_else(|| Members(vec![(WHOLE.to_owned(), value)]));
@@ -94,8 +94,8 @@ impl<'a> Found<'a> {
         Found {
             key: printable::escape(&key),
             distance: result.get("distance"),
-            members: content.map(members_of).unwrap_or_default(),
-            binary: result.get("hash_b64").map(members_of).unwrap_or_default(),
+            members: content.map_or_default(members_of),
+            binary: result.get("hash_b64").map_or_default(members_of),
         }
     }
 
