@@ -11,8 +11,6 @@ use std::cell::OnceCell;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 
-const LOG_TARGET: &str = "flotilla_server::config::addresses";
-
 /// The addresses where a node listens, and those that it advertises.
 pub(super) struct Addresses {
     pub(super) http: SocketAddr,
@@ -191,7 +189,6 @@ impl<'a> Hosts<'a> {
         }
         let address = address_in_first_network().unwrap_or(Ipv4Addr::LOCALHOST.into());
         tracing::warn!(
-            target: LOG_TARGET,
             "this machine has no default route, so this node advertises {address}: if others \
              cannot reach it there, set --advertise-host"
         );
@@ -256,10 +253,7 @@ fn sources_to(target: &Endpoint) -> Vec<IpAddr> {
     match look_up(target.authority()) {
         Ok(addresses) => addresses.into_iter().filter_map(source_address).collect(),
         Err(error) => {
-            tracing::warn!(
-                target: LOG_TARGET,
-                "this node cannot choose its address by the route to --join: {error}"
-            );
+            tracing::warn!("this node cannot choose its address by the route to --join: {error}");
             Vec::new()
         }
     }

@@ -7,8 +7,6 @@ use flotilla_node::memory::BUDGET_BYTES_MIN;
 use flotilla_node::{MemoryBudget, MemorySettings};
 use flotilla_types::ByteSize;
 
-const LOG_TARGET: &str = "flotilla_server::config::memory";
-
 /// The rest of a cgroup's limit is for the page cache and for sockets.
 const CGROUP_PERCENT: u64 = 60;
 /// Without a limit, the node shares its machine with other programs.
@@ -67,7 +65,6 @@ impl Limits {
         let memory = &self.memory;
         let size = |bytes: usize| whole_mib(bytes as u64);
         tracing::info!(
-            target: LOG_TARGET,
             total = %size(memory.total_bytes),
             caches = %size(memory.cache_bytes),
             entries = %size(memory.entry_bytes()),
@@ -81,10 +78,7 @@ impl Limits {
             "memory budget"
         );
         if let Some(warning) = self.memory_warning(&HostMemory::read()) {
-            tracing::warn!(
-                target: LOG_TARGET,
-                "this node can run out of memory under load: {warning}"
-            );
+            tracing::warn!("this node can run out of memory under load: {warning}");
         }
     }
 

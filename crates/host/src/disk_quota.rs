@@ -13,8 +13,6 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-const LOG_TARGET: &str = "flotilla_server::host::disk_quota";
-
 const COUNT_INTERVAL: Duration = Duration::from_secs(1);
 /// If so much fits although the space was low, the quota has been raised.
 const PROBE_BYTES_MAX: u64 = 2 * RESERVE_BYTES;
@@ -26,10 +24,7 @@ const SYNC_BYTES: u64 = 8 << 20;
 
 /// Publishes the space within the quota. Returns when the quota is no longer in reach.
 pub(crate) fn follow(data_dir: &Path) {
-    tracing::warn!(
-        target: LOG_TARGET,
-        "a disk quota has refused a write: it now counts as the size of the disk"
-    );
+    tracing::warn!("a disk quota has refused a write: it now counts as the size of the disk");
     let mut known = Quota { used_bytes: count_used_bytes(data_dir), free_bytes: 0 };
     let mut was_low = true;
     let mut probe_due = Instant::now();
@@ -58,7 +53,7 @@ pub(crate) fn follow(data_dir: &Path) {
     }
     quota::publish(None);
     let free = ByteSize(PROBE_BYTES_MAX);
-    tracing::info!(target: LOG_TARGET, "the disk quota leaves more than {free} again");
+    tracing::info!("the disk quota leaves more than {free} again");
 }
 
 fn probe(data_dir: &Path) -> Quota {

@@ -3,8 +3,6 @@
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-const LOG_TARGET: &str = "flotilla_server::host::file_limit";
-
 /// Reserved for links, and files other than tables. With a small limit, an eighth of it.
 const OWN_FILES: u64 = 2048;
 
@@ -13,7 +11,7 @@ pub fn raise() {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     if current != maximum {
         let raised = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).is_ok();
-        tracing::debug!(target: LOG_TARGET, raised, files = maximum, "limit on open files");
+        tracing::debug!(raised, files = maximum, "limit on open files");
     }
 }
 
@@ -24,7 +22,6 @@ pub fn for_connections(configured: usize) -> usize {
     let connections = configured.min(usize::try_from(allowed).unwrap_or(usize::MAX));
     if connections < configured {
         tracing::info!(
-            target: LOG_TARGET,
             connections,
             configured,
             "fewer connections than configured: the limit on open files (ulimit -n) allows no more"

@@ -11,8 +11,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, LazyLock, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-const LOG_TARGET: &str = "flotilla_server::host::output";
-
 const QUEUE_BYTES_MAX: usize = 1 << 20;
 /// How long an ending process waits for each destination.
 const FLUSH_TIME_MAX: Duration = Duration::from_secs(1);
@@ -111,11 +109,7 @@ impl Shared {
             let dropped = self.dropped.load(Ordering::Relaxed);
             let has_caught_up = is_written && self.lock().lines.is_empty();
             if has_caught_up && dropped > reported {
-                tracing::warn!(
-                    target: LOG_TARGET,
-                    "dropped {} lines: {name} did not accept them",
-                    dropped - reported
-                );
+                tracing::warn!("dropped {} lines: {name} did not accept them", dropped - reported);
                 reported = dropped;
             }
             self.lock().bytes -= line.len();

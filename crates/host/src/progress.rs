@@ -3,8 +3,6 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-const LOG_TARGET: &str = "flotilla_server::startup::progress";
-
 /// Longer than most starts take.
 const LOG_INTERVAL: Duration = Duration::from_secs(3);
 
@@ -31,7 +29,7 @@ impl StartProgress {
     pub async fn log(&self) -> ! {
         loop {
             tokio::time::sleep(LOG_INTERVAL).await;
-            tracing::warn!(target: LOG_TARGET, "starting: {}", self.step());
+            tracing::warn!("starting: {}", self.step());
         }
     }
 }

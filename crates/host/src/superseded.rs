@@ -6,14 +6,12 @@
 use crate::data_dir::write_durably;
 use std::path::Path;
 
-const LOG_TARGET: &str = "flotilla_server::host::superseded";
-
 const NOTE: &str = "superseded";
 
 pub fn write(data_dir: &Path, reason: &str) {
     let note = data_dir.join(NOTE);
     if let Err(error) = write_durably(data_dir, &note, format!("{reason}\n").as_bytes()) {
-        tracing::error!(target: LOG_TARGET, "cannot write {}: {error}", note.display());
+        tracing::error!("cannot write {}: {error}", note.display());
     }
 }
 

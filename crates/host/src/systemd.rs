@@ -8,18 +8,12 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::sync::LazyLock;
 
-const LOG_TARGET: &str = "flotilla_server::host::systemd";
-
 /// Sending blocks while the service manager does not read its socket.
 static MANAGER: LazyLock<Option<Output>> = LazyLock::new(|| {
     let path = std::env::var_os("NOTIFY_SOCKET")?;
     Some(Output::start("systemd", move |state| {
         send(&path, state).inspect_err(|error| {
-            tracing::warn!(
-                target: LOG_TARGET,
-                "cannot notify systemd at {}: {error}",
-                path.display()
-            );
+            tracing::warn!("cannot notify systemd at {}: {error}", path.display());
         })
     }))
 });

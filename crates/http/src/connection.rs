@@ -20,8 +20,6 @@ use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 
-const LOG_TARGET: &str = "flotilla_server::http::connection";
-
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Whether a connection serves more than one request.
@@ -42,7 +40,7 @@ pub(super) async fn serve_connection(
         Socket::accept(socket, tls)
             .await
             .inspect_err(|error| {
-                tracing::debug!(target: LOG_TARGET, "no TLS connection with a client: {error}");
+                tracing::debug!("no TLS connection with a client: {error}");
             })
             .ok()
     });

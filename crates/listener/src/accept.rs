@@ -13,8 +13,6 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::sync::watch;
 
-const LOG_TARGET: &str = "flotilla_server::listener::accept";
-
 /// If a thread has this many commands waiting, further connections wait in the kernel.
 const COMMANDS_MAX: usize = 32;
 
@@ -91,7 +89,6 @@ impl AcceptLoop {
                 Err(error) => {
                     // Usually, the process has run out of file descriptors.
                     tracing::warn!(
-                        target: LOG_TARGET,
                         %error,
                         "cannot accept a client's connection"
                     );

@@ -17,8 +17,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex};
 
-const LOG_TARGET: &str = "flotilla_server::listener::audit";
-
 const WAITING_LINES_MAX: usize = 1_024;
 /// At this size, the file is renamed and a new one begins.
 const FILE_BYTES_MAX: u64 = 64 << 20;
@@ -129,7 +127,7 @@ fn write_lines(lines: &Receiver<AuditLine>, target: &AuditTarget, dropped: &Atom
         if let Err(error) = written
             && dropped.fetch_add(1, Ordering::Relaxed) == 0
         {
-            tracing::error!(target: LOG_TARGET, "cannot write the audit log: {error}");
+            tracing::error!("cannot write the audit log: {error}");
         }
     }
 }

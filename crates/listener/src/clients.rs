@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-const LOG_TARGET: &str = "flotilla_server::listener::clients";
 /// Shares of all connections for those without credentials: the ones that new connections displace,
 /// the ones that stay, and both. So the three listeners always leave places for users.
 const WAITING_PERCENT: usize = 25;
@@ -136,7 +135,6 @@ impl Client {
         state.refused_stays += 1;
         if state.refused_stays.is_power_of_two() {
             tracing::warn!(
-                target: LOG_TARGET,
                 refused = state.refused_stays,
                 "the Sentinel has {count} subscribers without a token, and refuses further ones: \
                  raise --http-connections-max"

@@ -13,8 +13,6 @@ use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::MissedTickBehavior;
 
-const LOG_TARGET: &str = "flotilla_server::listener::serve";
-
 /// Connections over the limit that get an answer at the same time. A further one replaces the
 /// oldest, so silent clients cannot keep a probe or an administrator out.
 const SURPLUS_MAX: usize = 64;
@@ -97,7 +95,6 @@ impl Accepted {
             Ok(socket) => Some((socket, self.from)),
             Err(error) => {
                 tracing::warn!(
-                    target: LOG_TARGET,
                     %error,
                     "cannot pass a client's connection to its thread"
                 );

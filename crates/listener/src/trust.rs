@@ -7,7 +7,6 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::time::sleep;
 
-const LOG_TARGET: &str = "flotilla_server::listener::trust";
 const CREATE_USER: &str = "sudo flotilla user create NAME --read '' --write ''";
 /// The connections that have waited during a pause of the node share one warning.
 const FIRST_WARNING_DELAY: Duration = Duration::from_secs(1);
@@ -58,7 +57,6 @@ impl Trusted {
                 Err(error) => {
                     WARNING.call_once(|| {
                         tracing::warn!(
-                            target: LOG_TARGET,
                             "cannot ask the kernel who owns a connection, so its client needs a \
                              token: {error}; allow sockets of AF_NETLINK, or start this node with \
                              --require-credentials or --insecure"
@@ -115,7 +113,6 @@ async fn report_refusals() {
             count
         };
         tracing::warn!(
-            target: LOG_TARGET,
             connections,
             "refused requests without a token, because the kernel did not name the user of their \
              connections: a client that closes before it has a reply needs a token from \

@@ -16,8 +16,6 @@ use std::rc::Rc;
 use std::task::Poll;
 use std::time::Duration;
 
-const LOG_TARGET: &str = "flotilla_server::redis::activity";
-
 pub(super) const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
 /// A client that reads none of its replies for this long is disconnected.
 const UNREAD_TIME_MAX: Duration = Duration::from_secs(60);
@@ -222,11 +220,7 @@ pub(super) fn sweep(server: &RedisServer) {
             Wait::RestOfCommand => waited > server.options.body_timeout,
             Wait::ClientToRead if waited > unread_time_max => {
                 let seconds = unread_time_max.as_secs();
-                tracing::warn!(
-                    target: LOG_TARGET,
-                    id,
-                    "closing a Redis connection: it read no reply for {seconds} s"
-                );
+                tracing::warn!(id, "closing a Redis connection: it read no reply for {seconds} s");
                 true
             }
             _ => false,

@@ -20,8 +20,6 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
 
-const LOG_TARGET: &str = "flotilla_server::redis::connection";
-
 const CLOSE_TIME_MAX: Duration = Duration::from_secs(1);
 /// Pools do not notice that an idle connection has closed, and a stopping node must not wait for
 /// them. So a dismissed client that was owed nothing has only this long to send further bytes.
@@ -73,7 +71,6 @@ pub(super) async fn serve(
         Some(Err(TransportError::Socket(error))) => return Err(error),
         Some(Err(limit)) => {
             tracing::warn!(
-                target: LOG_TARGET,
                 client = %addresses.client,
                 "closing a Redis connection: {limit}"
             );

@@ -106,11 +106,7 @@ impl Subscriptions {
                 _ => break "its user may no longer read a channel",
             }
         };
-        tracing::warn!(
-            target: "flotilla_server::redis::pubsub",
-            user = user.name(),
-            "closing a Redis subscriber: {reason}"
-        );
+        tracing::warn!(user = user.name(), "closing a Redis subscriber: {reason}");
         Poll::Ready(None)
     }
 

@@ -34,8 +34,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinSet;
 
-const LOG_TARGET: &str = "flotilla_server::runtime::driver";
-
 /// The process ends if a thread needs longer for one job.
 const STUCK_AFTER: Duration = Duration::from_secs(30);
 /// If the node does not reply within this many checks after the deadline, the loop replies with an
@@ -231,7 +229,6 @@ impl Driver {
         let store = self.readers.finish();
         if let Err(error) = store.persist() {
             tracing::warn!(
-                target: LOG_TARGET,
                 "the next start applies some entries again: {}",
                 flotilla_host::error::chain(&error)
             );
@@ -506,7 +503,6 @@ fn trace(notice: &Notice) {
     macro_rules! event {
         ($level:ident) => {
             tracing::event!(
-                target: "flotilla_node",
                 tracing::Level::$level,
                 shard = notice.group.map(tracing::field::display),
                 replica = notice.replica.map(tracing::field::display),

@@ -10,8 +10,6 @@ use flotilla_protocol::request::{Failure, FailureReason, Reply};
 use flotilla_types::{Instant, Outcome};
 use std::task::{Poll, Waker};
 
-const LOG_TARGET: &str = "flotilla_server::runtime::reply_table";
-
 /// The thread on which a request waits. A reply id has it in its highest 8 bits, followed by 24
 /// bits for the generation and 32 for the slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -145,7 +143,6 @@ impl ReplyTable {
     pub(super) fn fail_overdue(&mut self, moment: Instant) {
         for Overdue { reply_id, is_write } in self.overdue(moment) {
             tracing::error!(
-                target: LOG_TARGET,
                 ticket = reply_id.0,
                 "the node did not reply to a request: this is a bug"
             );

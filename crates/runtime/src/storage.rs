@@ -18,8 +18,6 @@ use flotilla_storage::verify::{Audience, Silent};
 use flotilla_types::{ByteSize, Feature};
 use std::path::Path;
 
-const LOG_TARGET: &str = "flotilla_server::startup::boot::storage";
-
 /// The store of a real node.
 pub type Store = RecentStore<EngineStore>;
 
@@ -81,7 +79,6 @@ pub fn open_store(
     let store = EngineStore::open(&data_dir.store(), options)?;
     if verify_if_failed && let Some(reason) = data_dir.store_failure().reason() {
         tracing::warn!(
-            target: LOG_TARGET,
             "the store failed when it was last used, so all of it is verified now: {reason}"
         );
         store.verify(&mut Silent)?;

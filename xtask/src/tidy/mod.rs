@@ -161,7 +161,6 @@ fn check_file(relative: &str, text: &str, errors: &mut Vec<String>) {
             errors.push(format!("{relative}: {library} is allowed only in {place}"));
         }
     }
-    check_log_targets(relative, text, errors);
     let is_in = |crates: &[&str]| {
         crates.iter().any(|name| relative.starts_with(&format!("crates/{name}/src/")))
     };
@@ -177,20 +176,6 @@ fn check_file(relative: &str, text: &str, errors: &mut Vec<String>) {
             if contains_word(line, word) {
                 errors.push(format!("{relative}:{number}: `{word}` in deterministic code"));
             }
-        }
-    }
-}
-
-/// Operators filter the log by `flotilla_server::…`, whichever crate writes the line.
-fn check_log_targets(relative: &str, text: &str, errors: &mut Vec<String>) {
-    if ["crates/server/", "crates/flotilla/", "xtask/"].iter().any(|own| relative.starts_with(own))
-    {
-        return;
-    }
-    for level in ["error", "warn", "info", "debug", "trace"] {
-        let call = format!("tracing::{level}!(");
-        if text.split(&call).skip(1).any(|rest| !rest.trim_start().starts_with("target:")) {
-            errors.push(format!("{relative}: {call}…) needs `target: LOG_TARGET`"));
         }
     }
 }

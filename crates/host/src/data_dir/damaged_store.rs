@@ -6,8 +6,6 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-const LOG_TARGET: &str = "flotilla_server::host::data_dir::damaged_store";
-
 impl DataDir {
     /// The note that the store has failed.
     pub fn store_failure(&self) -> StoreFailure {
@@ -70,7 +68,7 @@ impl StoreFailure {
             file.sync_all()
         });
         if let Err(error) = written {
-            tracing::warn!(target: LOG_TARGET, "cannot write {}: {error}", self.path.display());
+            tracing::warn!("cannot write {}: {error}", self.path.display());
         }
     }
 

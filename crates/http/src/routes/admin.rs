@@ -14,7 +14,6 @@ use hyper::StatusCode;
 use std::str::FromStr;
 use std::time::UNIX_EPOCH;
 
-const LOG_TARGET: &str = "flotilla_server::http::routes::admin";
 const PREFERRED_NAMES_MAX: usize = 16;
 
 /// `DELETE /v1/cluster/nodes/{name}`
@@ -124,10 +123,7 @@ pub(super) fn rate_of(request: &HttpRequest<'_>) -> Result<Option<ByteSize>, Pro
         Problem::new(ErrorCode::BadParameter, format!("invalid bytes_per_second: {error}"))
     })?;
     if rate != ByteSize(0) && rate < MOVE_RATE_MIN {
-        tracing::warn!(
-            target: LOG_TARGET,
-            "bytes_per_second is only {rate}: copying the data may take days"
-        );
+        tracing::warn!("bytes_per_second is only {rate}: copying the data may take days");
     }
     Ok(Some(rate))
 }

@@ -23,8 +23,6 @@ use hyper::StatusCode;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-const LOG_TARGET: &str = "flotilla_server::http::routes::backup";
-
 const RATE_DEFAULT: ByteSize = ByteSize(64 << 20);
 /// A block is sent in parts, so that the rate does not cause long silence after a large value.
 const PART_BYTES_MAX: u64 = 512 << 10;
@@ -107,7 +105,7 @@ impl Blocks {
                     Step { bytes: Bytes::new(), next: Next::Abort }
                 }
                 Err(problem) => {
-                    tracing::warn!(target: LOG_TARGET, "a backup failed: {}", problem.detail);
+                    tracing::warn!("a backup failed: {}", problem.detail);
                     Step { bytes: error_block(&problem.detail).into(), next: Next::Abort }
                 }
             }
@@ -152,11 +150,7 @@ async fn note_backup(server: Rc<HttpServer>, point: Timestamp) -> Step {
         token: None,
     });
     if let Err(failure) = server.request(request, TIMEOUT_DEFAULT).await {
-        tracing::warn!(
-            target: LOG_TARGET,
-            "a backup is complete, but its time was not recorded: {}",
-            failure.detail
-        );
+        tracing::warn!("a backup is complete, but its time was not recorded: {}", failure.detail);
     }
     Step { bytes: Bytes::new(), next: Next::End }
 }

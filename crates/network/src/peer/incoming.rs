@@ -9,7 +9,7 @@ use super::handshake::{self, Answer, Hello};
 use super::receive_budget::ReceiveBudget;
 use super::receiver::{Gate, ReceiveError, Receiver};
 use super::thread::LinkThread;
-use super::{Links, socket};
+use super::{LOG_TARGET, Links, socket};
 use crate::tls::Socket;
 use flotilla_host::async_thread::Task;
 use flotilla_node::turn::event::Event;
@@ -24,8 +24,6 @@ use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::AbortHandle;
 use tokio::time::timeout;
-
-const LOG_TARGET: &str = "flotilla_server::peer::incoming";
 
 /// A node and the number of a channel.
 pub(super) type Key = (NodeId, u8);

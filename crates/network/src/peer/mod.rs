@@ -72,6 +72,7 @@ use std::time::{Duration, Instant};
 use thread::LinkThread;
 use tokio::sync::SetOnce;
 
+/// The manual shows this name for `--log-level`.
 const LOG_TARGET: &str = "flotilla_server::peer";
 
 /// The state of the links with one peer.

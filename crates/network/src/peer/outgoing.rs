@@ -27,8 +27,6 @@ use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-const LOG_TARGET: &str = "flotilla_server::peer::outgoing";
-
 /// The first wait between dials. It doubles up to [`DIAL_BACKOFF_MAX`].
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 /// More transfers than a node sends at the same time.

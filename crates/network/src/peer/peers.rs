@@ -1,13 +1,11 @@
 //! Tracks the peers: their addresses, and whether their links are up.
 
 use super::outgoing::Outgoing;
-use super::{Links, Peer, Reported, handshake, incoming};
+use super::{LOG_TARGET, Links, Peer, Reported, handshake, incoming};
 use flotilla_node::turn::effect::PeerAddress;
 use flotilla_node::turn::event::Event;
 use flotilla_protocol::message::Channel;
 use flotilla_types::{IdMap, IdSet, NodeId};
-
-const LOG_TARGET: &str = "flotilla_server::peer::peers";
 
 impl Links {
     /// Decides whether nodes of the previous release get new connections.

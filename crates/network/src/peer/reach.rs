@@ -7,7 +7,7 @@
 //! same id. It also finds the members that run an earlier release.
 
 use super::handshake::{self, Answer, Hello};
-use super::{LinkOptions, Links, connection, socket};
+use super::{LOG_TARGET, LinkOptions, Links, connection, socket};
 use crate::tls::{Acceptor, Socket};
 use flotilla_client::{Resolver, dial};
 use flotilla_host::socket_owner::{Owner, owner_of_server};
@@ -19,8 +19,6 @@ use std::io;
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
-
-const LOG_TARGET: &str = "flotilla_server::peer::reach";
 
 /// For the hello of one connection. Other connections wait meanwhile.
 const GREETING_TIME_MAX: Duration = Duration::from_millis(500);

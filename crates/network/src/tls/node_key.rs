@@ -29,8 +29,6 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-const LOG_TARGET: &str = "flotilla_server::tls::node_key";
-
 /// Clones share the private key.
 #[derive(Clone)]
 pub struct NodeKey {
@@ -52,7 +50,6 @@ impl NodeKey {
             Ok(bytes) => match bytes.split(|byte| *byte == b'\n').find_map(decode_line) {
                 Some(private) => return NodeKey::decode(private),
                 None => tracing::error!(
-                    target: LOG_TARGET,
                     "{} is damaged, so this node has a new key: if nodes refuse its links, \
                      restart it with --join and --join-token; if it is one of two nodes, run \
                      `flotilla cluster recover` on the other one instead, and let this one join \

@@ -13,8 +13,6 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::task::{Context, Poll, Waker};
 use std::time::UNIX_EPOCH;
 
-const LOG_TARGET: &str = "flotilla_server::redis::operator::monitor";
-
 const WORD_BYTES_MAX: usize = 1 << 10;
 const LINE_BYTES_MAX: usize = 16 << 10;
 /// The memory of a line besides its text.
@@ -112,11 +110,7 @@ impl Monitor<'_> {
     pub(super) fn poll_line(&mut self, cx: &mut Context<'_>) -> Poll<Option<Bytes>> {
         let mut ring = lock(&self.monitors.ring);
         let Some(index) = self.next.checked_sub(ring.first) else {
-            tracing::warn!(
-                target: LOG_TARGET,
-                id = self.id,
-                "closing a Redis monitor: it reads too slowly"
-            );
+            tracing::warn!(id = self.id, "closing a Redis monitor: it reads too slowly");
             return Poll::Ready(None);
         };
         let Some(line) = ring.lines.get(index) else {

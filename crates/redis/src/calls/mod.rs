@@ -17,7 +17,6 @@ use flotilla_types::Outcome;
 use std::time::Duration;
 
 /// Operators filter the lines of scripts by this name.
-const LOG_TARGET: &str = "flotilla_server::redis::calls";
 /// Each command adds this to the space for a reply that needs no reservation.
 const SHORT_REPLY_BYTES: usize = 128;
 
@@ -209,13 +208,13 @@ fn log_notes(notes: Vec<Note>, session: &Session<'_>) {
             Note::Home { .. } => {}
             Note::Denied(command) => session.user.audit(&command, 403),
             Note::Log { level: 0 | 1, text } => {
-                tracing::debug!(target: LOG_TARGET, user, ?text, "a script logs")
+                tracing::debug!(user, ?text, "a script logs")
             }
             Note::Log { level: 2, text } => {
-                tracing::info!(target: LOG_TARGET, user, ?text, "a script logs")
+                tracing::info!(user, ?text, "a script logs")
             }
             Note::Log { text, .. } => {
-                tracing::warn!(target: LOG_TARGET, user, ?text, "a script logs")
+                tracing::warn!(user, ?text, "a script logs")
             }
         }
     }

@@ -10,8 +10,6 @@ use flotilla_types::Instant;
 use futures_util::future::join;
 use std::time::Duration;
 
-const LOG_TARGET: &str = "flotilla_server::redis::sentinel::monitor";
-
 const OBSERVE_INTERVAL: Duration = Duration::from_millis(100);
 /// Clients ask as soon as their node has died, so an answer needs a more recent observation.
 const OBSERVATION_AGE_MAX: Duration = Duration::from_millis(2);
@@ -38,7 +36,7 @@ impl Sentinel {
     pub fn handle_announcement(&self, body: Bytes, now: Instant) {
         match Announcement::decode(body) {
             Ok(received) => self.update(|directory| directory.handle_announcement(received, now)),
-            Err(error) => tracing::debug!(target: LOG_TARGET, %error, "ignoring another Sentinel"),
+            Err(error) => tracing::debug!(%error, "ignoring another Sentinel"),
         }
     }
 
@@ -129,7 +127,6 @@ impl Sentinel {
 fn log_disconnects(connections: usize, reason: &str) {
     if connections > 0 {
         tracing::warn!(
-            target: LOG_TARGET,
             connections,
             "this node is {reason}: closing its Redis connections, so that clients ask a \
              Sentinel for another node"

@@ -18,8 +18,6 @@ use std::sync::Weak;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-const LOG_TARGET: &str = "flotilla_redis::tracking";
-
 /// Subscribers get invalidations on this channel, in RESP2.
 pub(crate) const CHANNEL: &str = "__redis__:invalidate";
 /// A node that does not answer in time invalidates the keys one by one.
@@ -197,12 +195,7 @@ impl Session<'_> {
     }
 
     fn log_close(&self, closed: Closed) {
-        tracing::warn!(
-            target: LOG_TARGET,
-            user = self.user.name(),
-            "closing a caching client: {}",
-            closed.reason()
-        );
+        tracing::warn!(user = self.user.name(), "closing a caching client: {}", closed.reason());
     }
 
     /// `None` if the client could not tell it from a reply.

@@ -17,8 +17,6 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-const LOG_TARGET: &str = "flotilla_server::runtime::threads::background";
-
 /// Wait between attempts to write a checkpoint to a full disk.
 const FULL_PAUSE: Duration = Duration::from_secs(1);
 /// A compaction also deletes the tables that closed views have used.
@@ -126,7 +124,6 @@ impl<S: StateStore> Background<S> {
                         self.failure.note(&detail);
                         self.post(StoreEvent::TableDamaged, mailbox);
                         return tracing::error!(
-                            target: LOG_TARGET,
                             "a table of the state store is damaged, so tables are not merged any \
                              more: restart this node, which then verifies the store and replaces \
                              damaged data from its log or from other nodes: {detail}"

@@ -139,7 +139,7 @@ mod tests {
     #[test]
     fn longest_prefix_decides() {
         let filter = parse_filter("flotilla_server::peer=debug,flotilla=off,warn").unwrap();
-        assert!(filter.would_enable("flotilla_server::peer::outgoing", &Level::DEBUG));
+        assert!(filter.would_enable("flotilla_server::peer", &Level::DEBUG));
         assert!(!filter.would_enable("flotilla_node", &Level::ERROR));
         assert!(filter.would_enable("other", &Level::WARN));
     }

@@ -31,8 +31,6 @@ use std::time::Instant;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
-const LOG_TARGET: &str = "flotilla_server::http::routes::batch";
-
 /// Keys that a batch works on in parallel.
 const CHAINS_MAX: usize = 1_024;
 
@@ -135,7 +133,7 @@ async fn run(batch: Batch, ops: Vec<BatchOp>) -> Vec<BatchResult> {
             Some(Ok(JobEnd::Divided(parts))) => jobs.extend(parts),
             // Its results stay unknown.
             Some(Err(error)) => {
-                tracing::error!(target: LOG_TARGET, %error, "a part of a batch panicked")
+                tracing::error!(%error, "a part of a batch panicked")
             }
             None => return results,
         }
