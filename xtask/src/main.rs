@@ -122,15 +122,9 @@ fn costs(arguments: &[String]) -> Result<()> {
         command.arg("--features=flotilla-harness/long-tests");
         command
     };
-    let scripts = Path::new(env!("CARGO_MANIFEST_DIR")).join("../.cargo");
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let path = std::env::join_paths(std::env::split_paths(&path).chain([scripts]))?;
     let mut counted = build("flotilla");
     // An incremental build inlines other functions than the build of CI.
     counted.env("CARGO_INCREMENTAL", "0");
-    // Cargo hashes the wrapper's path into the identity of each crate, and rustc chooses by that
-    // which crate's copy of a generic function is linked. A bare name is the same anywhere.
-    counted.env("RUSTC_WORKSPACE_WRAPPER", "unoptimized-tests").env("PATH", path);
     ensure!(counted.status()?.success(), "no binary");
     let binary = directory.join("flotilla-costs");
     std::fs::copy(directory.join("flotilla"), &binary).context("copying the binary")?;

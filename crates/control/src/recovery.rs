@@ -9,7 +9,7 @@ use crate::group::{GroupRecord, GroupRecovery};
 use crate::row::RowKey;
 use crate::state::{ControlState, NodeState};
 use borsh::{BorshDeserialize, BorshSerialize};
-use flotilla_types::{ColdSort, GroupId, Member, NodeId, ReplicaId};
+use flotilla_types::{GroupId, Member, NodeId, ReplicaId};
 
 /// Lost control states may have created shards.
 const SHARD_MARGIN: u32 = 1_000;
@@ -85,7 +85,7 @@ impl ControlState {
             self.groups.insert(group, record);
             rows.push(RowKey::Group(group));
         }
-        rows.cold_sort_by(Ord::cmp);
+        rows.sort_by(Ord::cmp);
         rows.dedup();
         if rows.is_empty() {
             return Ok(ControlAnswer::Unchanged);

@@ -21,9 +21,7 @@ use flotilla_protocol::step_size::StepSize;
 use flotilla_protocol::watch::{
     Filter, KeyChange, ListPage, ListRequest, Listed, Position, WatchRequest, Watched,
 };
-use flotilla_types::{
-    ClusterId, ColdSort, Instant, Key, NodeId, ShardId, Slots, Timestamp, planted_bug,
-};
+use flotilla_types::{ClusterId, Instant, Key, NodeId, ShardId, Slots, Timestamp, planted_bug};
 use std::collections::{BTreeMap, VecDeque};
 use std::future::poll_fn;
 use std::rc::Rc;
@@ -219,7 +217,7 @@ impl Reader {
         }
         if self.cursors.len() > map.shard_count() as usize && self.ends.is_none() {
             let mut cursors = self.cursors.clone();
-            cursors.cold_sort_by_key(|cursor| cursor.slots);
+            cursors.sort_by_key(|cursor| cursor.slots);
             cursors.dedup_by(|next, cursor| {
                 let is_same = (next.shard, next.position, &next.listed)
                     == (cursor.shard, cursor.position, &cursor.listed);

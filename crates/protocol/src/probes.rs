@@ -2,7 +2,7 @@
 //! whichever shards they lead, so that the figures can be compared.
 
 use borsh::{BorshDeserialize, BorshSerialize};
-use flotilla_types::{ColdSort, NodeId};
+use flotilla_types::NodeId;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::time::Duration;
@@ -128,6 +128,6 @@ impl MachineSample {
 /// The lower one of an even number, and zero of none.
 pub fn median<T: Copy + Default + Ord>(values: impl Iterator<Item = T>) -> T {
     let mut values: Vec<T> = values.collect();
-    values.cold_sort_by(Ord::cmp);
+    values.sort_by(Ord::cmp);
     values.get(values.len().saturating_sub(1) / 2).copied().unwrap_or_default()
 }

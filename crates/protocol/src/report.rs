@@ -10,8 +10,8 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use flotilla_types::wire::{DecodeError, decode_with_format, encode_with_format};
 use flotilla_types::{
-    ColdSort, GroupId, IdMap, Instant, LogIndex, Membership, NodeId, ReplicaId, ReplicaKey,
-    ShardId, Slots, Term, Timestamp,
+    GroupId, IdMap, Instant, LogIndex, Membership, NodeId, ReplicaId, ReplicaKey, ShardId, Slots,
+    Term, Timestamp,
 };
 use std::collections::BTreeMap;
 use std::io;
@@ -110,7 +110,7 @@ impl KeyLoad {
     /// The first few, hottest first.
     pub fn hottest(all: impl Iterator<Item = KeyLoad>) -> Vec<KeyLoad> {
         let mut all = Vec::from_iter(all);
-        all.cold_sort_by(|a, b| b.load.cmp(&a.load));
+        all.sort_by(|a, b| b.load.cmp(&a.load));
         all.truncate(KeyLoad::LISTED_MAX);
         all
     }

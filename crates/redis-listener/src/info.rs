@@ -13,7 +13,7 @@ use flotilla_api::redis::Value;
 use flotilla_commands::ServerCommand;
 use flotilla_redis::info_text::{host_and_port, lines, long_id};
 use flotilla_redis::sentinel::Role;
-use flotilla_types::{ColdCollect, DatabaseSet, IdMap, NodeId, SLOT_COUNT};
+use flotilla_types::{DatabaseSet, IdMap, NodeId, SLOT_COUNT};
 use std::collections::BTreeMap;
 use std::time::UNIX_EPOCH;
 
@@ -56,7 +56,7 @@ pub(super) async fn run(
         }
         ServerCommand::Slots => {
             let sorted: BTreeMap<i64, Value> =
-                primaries(server).iter().flat_map(Primary::slots).cold_collect();
+                primaries(server).iter().flat_map(Primary::slots).collect();
             Value::Array(sorted.into_values().collect())
         }
         ServerCommand::Shards => {

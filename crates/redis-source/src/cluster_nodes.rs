@@ -7,7 +7,7 @@ use crate::connection::{Connection, text};
 use crate::probe::RIGHTS;
 use anyhow::{Context, bail};
 use flotilla_api::redis::Value;
-use flotilla_types::{ColdSort, SLOT_COUNT, Slot};
+use flotilla_types::{SLOT_COUNT, Slot};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
@@ -120,7 +120,7 @@ impl Holdings {
                 holdings.owned.push(slot(first)?..=slot(last)?);
             }
         }
-        holdings.owned.cold_sort_by_key(|range| *range.start());
+        holdings.owned.sort_by_key(|range| *range.start());
         Some(holdings)
     }
 

@@ -15,8 +15,7 @@ use flotilla_protocol::request::{Failure, FailureReason};
 use flotilla_protocol::scan::{PageFill, ScanRequest};
 use flotilla_protocol::terms::Relief;
 use flotilla_types::{
-    Change, ColdSort, Key, KeyRange, Mutation, Operation, OperationResult, Purpose, Rights, Slot,
-    Space,
+    Change, Key, KeyRange, Mutation, Operation, OperationResult, Purpose, Rights, Slot, Space,
 };
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -285,7 +284,7 @@ async fn stored_in(slot: Slot, service: &Service) -> Result<Vec<Key>, Value> {
         fill: PageFill::Whole,
     };
     let mut page = service.request(requests::scan(scan)).await?;
-    page.items.cold_sort_by_key(|item| Reverse(item.version));
+    page.items.sort_by_key(|item| Reverse(item.version));
     Ok(page.items.into_iter().map(|item| item.key).collect())
 }
 

@@ -2,7 +2,6 @@
 //! Plain values with their encodings, and the effect of a mutation on its key: no I/O or clocks.
 //! `docs/reference/glossary.md` defines the terms.
 
-mod cold;
 mod counter;
 pub mod earth;
 mod edit;
@@ -41,7 +40,6 @@ mod time;
 mod transaction;
 pub mod wire;
 
-pub use cold::{ColdCollect, ColdSort};
 pub use counter::{Counter, Histogram};
 pub use edit::{DeadlineRule, Edit, Lifetime, parse_integer};
 pub use entry::{Entry, EntryKind, HardState, LogIndex, Term};

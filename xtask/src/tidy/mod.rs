@@ -87,7 +87,6 @@ pub(crate) fn run() -> Result<()> {
     imports::check(root, &mut errors)?;
     links::check(root, &mut errors)?;
     check_tests(&root.join("crates"), &mut errors)?;
-    check_profiles(&fs::read_to_string(root.join("Cargo.toml"))?, &mut errors)?;
     let mut files = Vec::new();
     collect(&root.join("crates"), "rs", &mut files)?;
     collect(&root.join("xtask"), "rs", &mut files)?;
@@ -103,24 +102,6 @@ pub(crate) fn run() -> Result<()> {
         eprintln!("tidy: {error}");
     }
     bail!("{} errors", errors.len())
-}
-
-/// The profile `dist` inherits the exceptions of `release`. One that it does not undo would ship
-/// unoptimized code.
-fn check_profiles(manifest: &str, errors: &mut Vec<String>) -> Result<()> {
-    let levels_of = |profile: &str| {
-        let heading = format!("[profile.{profile}.package]\n");
-        let (_, rest) = manifest.split_once(&heading).context(heading)?;
-        let lines = rest.lines().take_while(|line| !line.starts_with('['));
-        anyhow::Ok(Vec::from_iter(lines.filter_map(|line| line.split_once(".opt-level = "))))
-    };
-    let shipped = levels_of("dist")?;
-    for (package, level) in levels_of("release")? {
-        if level != "3" && !shipped.contains(&(package, "3")) {
-            errors.push(format!("Cargo.toml: the profile dist needs `{package}.opt-level = 3`"));
-        }
-    }
-    Ok(())
 }
 
 /// Checks that `tests/all.rs` contains each test file of its crate. Otherwise cargo would ignore

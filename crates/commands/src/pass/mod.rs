@@ -18,7 +18,7 @@ use crate::context::Timer;
 use crate::error_kind::LIMIT_OF;
 use crate::{CallLimits, CallReply, CallRequest, Context, LocalStore, Scripts, Source, Stop};
 use flotilla_api::redis::Value;
-use flotilla_types::{Check, ColdSort, EventClasses, Expected, Instant, Key, Timestamp};
+use flotilla_types::{Check, EventClasses, Expected, Instant, Key, Timestamp};
 use groups::{Groups, Load};
 use overlay::{Base, Overlay};
 use std::time::Duration;
@@ -251,7 +251,7 @@ impl<'a> Pass<'a> {
             commits[positions[call]].premises.push(premise);
         }
         for premises in commits.iter_mut().map(|commit| &mut commit.premises) {
-            premises.cold_sort_by_key(|premise| premise.key.clone());
+            premises.sort_by_key(|premise| premise.key.clone());
             premises.dedup();
         }
         let mut writer = Writer {

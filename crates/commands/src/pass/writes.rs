@@ -4,7 +4,7 @@
 use super::overlay::{Amendment, Base, Entry, EntryId, State, UnitNumber};
 use super::{Commit, Environment};
 use crate::{Event, EventRecord, Row};
-use flotilla_types::{Change, ColdSort, Edit, Lifetime, Pages, Patch, planted_bug};
+use flotilla_types::{Change, Edit, Lifetime, Pages, Patch, planted_bug};
 use std::collections::BTreeMap;
 
 /// Strings up to this size are written whole.
@@ -154,7 +154,7 @@ fn take_records(open: &mut OpenEvents, unit: &[State], entries: &[Entry]) -> Vec
         return Vec::new();
     }
     let mut taken = Vec::from_iter(unit.iter().filter_map(|state| open.remove_entry(&state.id)));
-    taken.cold_sort_by_key(|(_, (first, _))| *first);
+    taken.sort_by_key(|(_, (first, _))| *first);
     let record = |(id, (_, mut events)): (EntryId, (usize, Vec<Event>))| {
         events.retain(|event| *event != Event::SIGNED);
         EventRecord { key: entries[id].key.clone(), events, signer: entries[id].signer }

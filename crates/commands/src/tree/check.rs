@@ -3,7 +3,7 @@
 use super::Head;
 use crate::MemoryStore;
 use flotilla_types::page::{LEAF, entries, totals};
-use flotilla_types::{ColdCollect, Pages, ValueType};
+use flotilla_types::{Pages, ValueType};
 use std::collections::BTreeSet;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -11,7 +11,7 @@ use xxhash_rust::xxh3::xxh3_64;
 /// Returns the highest level.
 pub fn check_rows(store: &MemoryStore) -> u8 {
     let mut unreached: BTreeSet<_> =
-        store.rows().keys().filter(|key| Pages::of_key(key).is_some()).cold_collect();
+        store.rows().keys().filter(|key| Pages::of_key(key).is_some()).collect();
     let mut level_max = 0;
     for stored in store.rows().values().filter(|stored| stored.head.tag.has_pages) {
         let head = Head::decode(stored.head.tag, &stored.value).expect("a valid head");

@@ -13,7 +13,7 @@
 
 use super::ring::Ring;
 use super::targets::{Zones, targets};
-use flotilla_types::{ColdCollect, GroupId, IdMap, NodeId};
+use flotilla_types::{GroupId, IdMap, NodeId};
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -82,9 +82,9 @@ impl Spread {
         replicas: usize,
     ) -> Spread {
         let ids: Vec<NodeId> = nodes.keys().copied().collect();
-        let names: BTreeSet<&str> = nodes.values().map(|n| n.zone.as_str()).cold_collect();
+        let names: BTreeSet<&str> = nodes.values().map(|n| n.zone.as_str()).collect();
         let zone_index: BTreeMap<&str, usize> =
-            names.into_iter().enumerate().map(|(i, z)| (z, i)).cold_collect();
+            names.into_iter().enumerate().map(|(i, z)| (z, i)).collect();
         let zone_of: Vec<usize> = nodes.values().map(|n| zone_index[n.zone.as_str()]).collect();
         let zones = Zones::new(&zone_of, replicas);
         let mut members: Vec<Vec<usize>> = present

@@ -5,7 +5,6 @@
 //! weight. Ideal numbers are fractions. They are rounded up on the nodes with the most replicas, so
 //! that fewer replicas have to move.
 
-use flotilla_types::ColdSort;
 use std::cmp::Reverse;
 
 /// The limits of a zone for the replicas of one group.
@@ -100,7 +99,7 @@ fn round(total: usize, ideals: &[f64], load: &[usize]) -> Vec<usize> {
     let mut counts: Vec<usize> = ideals.iter().map(|x| x.floor() as usize).collect();
     let mut order: Vec<usize> =
         (0..ideals.len()).filter(|i| ideals[*i] > ideals[*i].floor()).collect();
-    order.cold_sort_by_key(|i| (Reverse(load[*i] as i64 - counts[*i] as i64), *i));
+    order.sort_by_key(|i| (Reverse(load[*i] as i64 - counts[*i] as i64), *i));
     let missing = total
         .checked_sub(counts.iter().sum())
         .expect("ideals that are rounded down do not exceed the total");

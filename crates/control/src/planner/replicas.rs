@@ -7,7 +7,7 @@ use crate::layout::Rule;
 use crate::placement::{NodeWeight, ReplicaCache, assign};
 use crate::resharding::Resharding;
 use crate::state::{NodeState, Rebalancing};
-use flotilla_types::{ColdSort, GroupId, IdMap, IdSet, Member, NodeId};
+use flotilla_types::{GroupId, IdMap, IdSet, Member, NodeId};
 
 /// The next members of a group.
 struct Candidate {
@@ -80,7 +80,7 @@ impl Planner<'_> {
             }
         }
         // Groups with the fewest voters survive the fewest failures.
-        urgent.cold_sort_by_key(|candidate| self.state.groups[&candidate.group].voters.len());
+        urgent.sort_by_key(|candidate| self.state.groups[&candidate.group].voters.len());
         let balances = self.state.rebalancing == Rebalancing::On && !for_balance.is_empty();
         if balances && !self.awaits_splits() {
             urgent.extend(for_balance);

@@ -5,7 +5,7 @@ use crate::layout::Rule;
 use crate::placement::leaders::BUSY_PERCENT;
 use crate::planner::LOAD_MIN;
 use flotilla_protocol::report::{GroupReport, Median};
-use flotilla_types::{ColdSort, IdMap, NodeId, SLOT_COUNT, ShardId, Slots};
+use flotilla_types::{IdMap, NodeId, SLOT_COUNT, ShardId, Slots};
 
 const SHARDS_PER_NODE_MIN: u32 = 2;
 /// The size limit grows with the data, so that a node has about twice this many replicas at most.
@@ -83,7 +83,7 @@ impl Resharding<'_> {
             }
         }
         // Shards should stay similar, because placement only counts them.
-        pairs.cold_sort_by_key(|(width, _)| *width);
+        pairs.sort_by_key(|(width, _)| *width);
         pairs.into_iter().map(|(_, pair)| pair).collect()
     }
 

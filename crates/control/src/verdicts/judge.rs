@@ -7,7 +7,7 @@ use super::failures::{Failures, MEMORY, SHORT_MEMORY};
 use super::{Record, VerdictChange, Verdicts};
 use flotilla_protocol::probes::{Micros, Probes};
 use flotilla_protocol::verdict::{Finding, Symptom};
-use flotilla_types::{ColdSort, IdMap, Instant, NodeId};
+use flotilla_types::{IdMap, Instant, NodeId};
 use std::cmp::Reverse;
 use std::time::Duration;
 
@@ -196,7 +196,7 @@ impl Judge {
         }
         let found = self.cases.keys().filter_map(|node| Some((*node, self.finding(*node, now)?)));
         let mut found = Vec::from_iter(found);
-        found.cold_sort_by_key(|(_, finding)| Reverse((finding.is_sick(), finding.own)));
+        found.sort_by_key(|(_, finding)| Reverse((finding.is_sick(), finding.own)));
         found
             .into_iter()
             .find_map(|(node, finding)| self.choose_verdict(node, finding, verdicts, now))

@@ -6,7 +6,7 @@ use flotilla_protocol::copies::WaitingCopy;
 use flotilla_protocol::health::{HealthLevel, SPACE_FOR_COPY};
 use flotilla_protocol::message::DegradedReason;
 use flotilla_types::failure_detection::DOWN_AFTER;
-use flotilla_types::{ByteSize, ColdSort, GroupId, NodeId};
+use flotilla_types::{ByteSize, GroupId, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 
 impl ShardHealth {
@@ -154,7 +154,7 @@ pub(super) fn copy_problems(evidence: &Evidence) -> Vec<String> {
     }
     let mut problems = Vec::new();
     for (name, mut copies) in waiting {
-        copies.cold_sort_by(|a, b| b.missing_bytes.cmp(&a.missing_bytes));
+        copies.sort_by(|a, b| b.missing_bytes.cmp(&a.missing_bytes));
         for copy in copies.iter().take(NAMES_MAX) {
             let next = if copy.obstacle().is_some() {
                 "it deletes its old rows of that shard automatically while all other replicas are \
@@ -213,7 +213,7 @@ pub(super) fn unsure_problems(evidence: &Evidence, down: &[GroupId]) -> Vec<Stri
 pub(super) fn node_problems(evidence: &Evidence, can_remove: bool) -> Vec<String> {
     let mut problems = Vec::new();
     let mut nodes: Vec<(&NodeId, &NodeEvidence)> = evidence.nodes.iter().collect();
-    nodes.cold_sort_by_key(|(_, node)| &node.name);
+    nodes.sort_by_key(|(_, node)| &node.name);
     for (id, node) in nodes {
         let name = &node.name;
         if node.runs_twice {
@@ -424,7 +424,7 @@ pub(super) fn summary(
         .filter(|node| node.is_joining())
         .map(|node| node.name.as_str())
         .collect();
-    joining.cold_sort_by(Ord::cmp);
+    joining.sort_by(Ord::cmp);
     let joining = match joining.len() {
         0 => String::new(),
         1 => format!("; {} is joining", joining[0]),

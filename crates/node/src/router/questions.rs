@@ -7,7 +7,7 @@ use bytes::Bytes;
 use flotilla_protocol::call::{Answers, Question};
 use flotilla_protocol::message::PeerMessage;
 use flotilla_protocol::request::Reply;
-use flotilla_types::{ColdSort, Feature, IdSet, NodeId};
+use flotilla_types::{Feature, IdSet, NodeId};
 use std::collections::BTreeMap;
 
 #[derive(Debug, Default)]
@@ -24,7 +24,7 @@ struct Open {
 
 impl Open {
     fn finish(mut self, turn: &mut Turn) {
-        self.answers.bodies.cold_sort_by(Ord::cmp);
+        self.answers.bodies.sort_by(Ord::cmp);
         self.answers.silent.extend(self.awaited);
         turn.answer(self.waiter.to, Reply::Answers(self.answers));
     }

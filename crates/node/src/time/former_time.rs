@@ -7,7 +7,7 @@ use super::clock::{FALL_BACK_MS_MAX, continued};
 use crate::turn::event::Now;
 use flotilla_control::ControlState;
 use flotilla_protocol::access::TokenHash;
-use flotilla_types::{ColdCollect, Instant, Timestamp};
+use flotilla_types::{Instant, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// With more jumps ahead, the oldest is forgotten.
@@ -73,7 +73,7 @@ impl TokenTimes {
             return;
         }
         self.epoch = control.epoch;
-        let listed: BTreeSet<_> = control.expiring_tokens().map(|token| token.0).cold_collect();
+        let listed: BTreeSet<_> = control.expiring_tokens().map(|token| token.0).collect();
         self.readings.retain(|hash, _| listed.contains(hash));
     }
 

@@ -12,8 +12,7 @@ use flotilla_commands::{Message, SubscriptionKind};
 use flotilla_protocol::request::{Failure, FailureReason};
 use flotilla_protocol::watch::Position;
 use flotilla_types::{
-    ColdCollect, DatabaseSet, Key, KeyAccess, Permit, Pool, PoolId, Pools, Rights, Slot, Slots,
-    Space,
+    DatabaseSet, Key, KeyAccess, Permit, Pool, PoolId, Pools, Rights, Slot, Slots, Space,
 };
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -458,7 +457,7 @@ impl Registry {
         let audiences = self.audiences.iter().flat_map(BTreeMap::values);
         let subscriptions = audiences.flat_map(|audience| &audience.subscriptions);
         let affected = subscriptions.filter(|subscription| subscription.needs(feed));
-        let ids: BTreeSet<u64> = affected.map(|subscription| subscription.client).cold_collect();
+        let ids: BTreeSet<u64> = affected.map(|subscription| subscription.client).collect();
         for id in ids {
             self.close(id, reason);
         }

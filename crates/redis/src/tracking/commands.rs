@@ -7,7 +7,7 @@ use TrackingMode::{Broadcast, OptIn, OptOut};
 use bytes::Bytes;
 use flotilla_api::redis::Value;
 use flotilla_commands::{TrackingCommand, TrackingMode, TrackingOptions};
-use flotilla_types::{ColdSort, KEY_BYTES_MAX};
+use flotilla_types::KEY_BYTES_MAX;
 
 /// Of one connection. Each new one is compared with all others.
 const PREFIXES_MAX: usize = 1_000;
@@ -50,7 +50,7 @@ impl Session<'_> {
         };
         tracker.inbox.redirect_to(redirect.clone().unwrap_or_default());
         tracker.ignore_signer(options.skips_own_writes.then_some(caller.client));
-        options.prefixes.cold_sort_by(Ord::cmp);
+        options.prefixes.sort_by(Ord::cmp);
         let enabled =
             Enabled { tracker, options, redirect, is_redirect_broken: false, is_reversed: false };
         self.tracking.on = Some(Box::new(enabled));

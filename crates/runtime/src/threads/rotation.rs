@@ -5,7 +5,7 @@
 //! If states or clocks differ, compactions overlap, which costs only speed.
 
 use flotilla_control::ControlState;
-use flotilla_types::{ColdSort, GroupId, IdMap, IdSet, NodeId, Timestamp};
+use flotilla_types::{GroupId, IdMap, IdSet, NodeId, Timestamp};
 use std::time::Duration;
 
 /// Much longer than the usual difference between clocks.
@@ -46,7 +46,7 @@ impl Rotation {
         let mut window_counts: Vec<_> = partners.keys().map(|node| (0, *node)).collect();
         let mut is_own = Vec::new();
         while window_counts.iter().any(|(count, _)| *count == 0) {
-            window_counts.cold_sort_by(Ord::cmp);
+            window_counts.sort_by(Ord::cmp);
             let mut window = IdSet::new();
             for (count, node) in &mut window_counts {
                 if !partners[node].iter().any(|partner| window.contains(partner)) {

@@ -9,7 +9,6 @@
 )]
 
 use super::{Disk, DiskError, FileId, LOCK_NAME, quota};
-use flotilla_types::ColdSort;
 use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate, statvfs};
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, ErrorKind};
@@ -202,7 +201,7 @@ impl Disk for FileDisk {
                 // All our names are UTF-8.
                 names.extend(entry?.file_name().into_string().ok());
             }
-            names.cold_sort_by(Ord::cmp);
+            names.sort_by(Ord::cmp);
             Ok(names)
         };
         read().map_err(|source| {

@@ -10,7 +10,7 @@
 
 use super::simulated_content::{Content, SECTOR_BYTES, Written};
 use super::{Disk, DiskError, FileId};
-use flotilla_types::{ColdCollect, Rng};
+use flotilla_types::Rng;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::Range;
@@ -312,7 +312,7 @@ impl Inner {
 
     fn drop_unnamed_files(&mut self) {
         let named: BTreeSet<u64> =
-            self.names.values().chain(self.durable_names.values()).copied().cold_collect();
+            self.names.values().chain(self.durable_names.values()).copied().collect();
         self.files.retain(|id, _| named.contains(id));
     }
 

@@ -1,6 +1,6 @@
 //! The content of a simulated file, and what remains of unsynced writes after a power failure.
 
-use flotilla_types::{ColdCollect, Rng};
+use flotilla_types::Rng;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) const SECTOR_BYTES: u64 = super::SECTOR_BYTES as u64;
@@ -39,7 +39,7 @@ impl Content {
 
     fn sectors(&self) -> BTreeSet<u64> {
         let touched = |(offset, written): &(u64, Written)| sectors_of(*offset, written.len());
-        self.writes.iter().flat_map(touched).cold_collect()
+        self.writes.iter().flat_map(touched).collect()
     }
 
     pub(super) fn sync(&mut self) {
@@ -83,7 +83,7 @@ impl Content {
         if case != 0 {
             // For each sector, the writes that touch it. A prefix of them survives.
             let mut touching: BTreeMap<u64, Vec<usize>> =
-                orphaned.iter().map(|sector| (*sector, Vec::new())).cold_collect();
+                orphaned.iter().map(|sector| (*sector, Vec::new())).collect();
             for (number, (offset, written)) in writes.iter().enumerate() {
                 sectors_of(*offset, written.len())
                     .for_each(|sector| touching.entry(sector).or_default().push(number));

@@ -18,7 +18,7 @@ use flotilla_protocol::status::{IndexReport, Location};
 use flotilla_protocol::verdict::{VerdictStage, VerdictStatus};
 use flotilla_state_machine::recoveries_before;
 use flotilla_types::failure_detection::NO_LEADER_TIME_MAX;
-use flotilla_types::{ColdSort, Feature, GroupId, Key, NodeId, Timestamp};
+use flotilla_types::{Feature, GroupId, Key, NodeId, Timestamp};
 
 /// The cluster and this node, as of the last event of the node.
 #[derive(Clone, Copy)]
@@ -264,7 +264,7 @@ impl View<'_> {
         };
         let mut replicas: Vec<String> =
             nodes.into_iter().map(|node| control.name_of(node)).collect();
-        replicas.cold_sort_by(Ord::cmp);
+        replicas.sort_by(Ord::cmp);
         let leader = self.leader_of(group).map(|node| control.name_of(node));
         Location { slot: key.slot().0, shard, leader, replicas }
     }

@@ -14,7 +14,7 @@ use flotilla_protocol::status::{
 };
 use flotilla_types::failure_detection::DOWN_AFTER;
 use flotilla_types::{
-    ColdSort, Feature, GroupId, IdMap, IdSet, Membership, NodeId, ReplicaId, Role, ShardId, Slots,
+    Feature, GroupId, IdMap, IdSet, Membership, NodeId, ReplicaId, Role, ShardId, Slots,
 };
 
 /// The shards of one node.
@@ -149,7 +149,7 @@ impl View<'_> {
             let counts = counts.get(&id).copied().unwrap_or_default();
             nodes.push(self.node_status(id, record, counts, evidence));
         }
-        nodes.cold_sort_by(|a, b| a.name.cmp(&b.name));
+        nodes.sort_by(|a, b| a.name.cmp(&b.name));
         nodes
     }
 

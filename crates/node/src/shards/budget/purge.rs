@@ -12,7 +12,7 @@ use crate::shards::snapshot::sender::Transfers;
 use crate::turn::Context;
 use flotilla_consensus::EVICTED_ENTRY_BYTES;
 use flotilla_storage::log::LogRecord;
-use flotilla_types::{ColdSort, IdMap, LogIndex, ReplicaKey};
+use flotilla_types::{IdMap, LogIndex, ReplicaKey};
 use std::cmp::Reverse;
 
 struct Plan<'a> {
@@ -124,7 +124,7 @@ fn shrink(
     let mut index_bytes: usize = plans.iter().map(Plan::index_bytes).sum();
 
     // The largest go first, so that few groups need snapshots.
-    plans.cold_sort_by_key(|plan| Reverse(plan.kept_bytes()));
+    plans.sort_by_key(|plan| Reverse(plan.kept_bytes()));
     for plan in plans {
         if kept_bytes <= kept_bytes_max && index_bytes <= index_bytes_max {
             break;

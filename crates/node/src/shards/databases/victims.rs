@@ -2,7 +2,7 @@
 
 use super::read_marks::ReadMarks;
 use flotilla_protocol::databases::Candidate;
-use flotilla_types::{ColdSort, Key, LimitFactor, Version};
+use flotilla_types::{Key, LimitFactor, Version};
 
 /// Of this many candidates, at most one goes.
 pub(super) const SAMPLE_FACTOR: usize = 4;
@@ -49,7 +49,7 @@ impl Victims {
         } else {
             self.marks.age();
         }
-        found.cold_sort_by_key(|one| one.version);
+        found.sort_by_key(|one| one.version);
         let mut chosen = Vec::new();
         let mut key_bytes = 0;
         for victim in found.into_iter().take(count_max) {

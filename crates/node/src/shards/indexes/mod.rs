@@ -28,7 +28,7 @@ use flotilla_protocol::watch::Listed;
 use flotilla_search::Work;
 use flotilla_state_machine::ShardView;
 use flotilla_types::index::{IndexStep, ShardIndex};
-use flotilla_types::{ColdSort, GroupId, Instant, Slots};
+use flotilla_types::{GroupId, Instant, Slots};
 use pace::Review;
 use review::Reviews;
 use std::collections::BTreeMap;
@@ -195,7 +195,7 @@ impl Indexing {
                 due.push((leader.indexer.next_at(), group));
             }
         }
-        due.cold_sort_by(Ord::cmp);
+        due.sort_by(Ord::cmp);
         for (_, group) in due.into_iter().take(STEPS_MAX.saturating_sub(self.steps.len())) {
             let replica = &replicas[&group];
             let work = match &replica.ownership().phase {

@@ -4,7 +4,7 @@ use crate::cluster_health::{JOIN_TIME, names};
 use crate::shards::replica::table::Replicas;
 use crate::turn::effect::Notice;
 use crate::turn::{Context, Turn};
-use flotilla_types::{ColdSort, GroupId, IdMap, IdSet, Instant};
+use flotilla_types::{GroupId, IdMap, IdSet, Instant};
 use std::time::Duration;
 
 /// Groups without a leader for this long are logged. By then, leaders have noticed too that they
@@ -54,7 +54,7 @@ impl Outages {
         let unreachable = cx.control.members().filter(|(node, _)| !cx.is_reachable(*node));
         let mut unreachable: Vec<&str> =
             unreachable.map(|(_, record)| record.profile.name.as_str()).collect();
-        unreachable.cold_sort_by(Ord::cmp);
+        unreachable.sort_by(Ord::cmp);
         let next = if unreachable.is_empty() {
             "all nodes are reachable; `flotilla cluster status` shows more".to_owned()
         } else {

@@ -13,7 +13,7 @@ use flotilla_consensus::{ListedMembers, Standing};
 use flotilla_protocol::message::{PeerMessage, StandingQuestion};
 use flotilla_protocol::report::UnsureReplica;
 use flotilla_storage::log::LogRecord;
-use flotilla_types::{ColdSort, GroupId, IdSet, Instant, NodeId, ReplicaKey};
+use flotilla_types::{GroupId, IdSet, Instant, NodeId, ReplicaKey};
 use std::time::Duration;
 
 const ASK_INTERVAL: Duration = Duration::from_millis(200);
@@ -204,7 +204,7 @@ fn warn_of_silence(unsure: &[UnsureReplica], cx: &Context, turn: &mut Turn) {
         return;
     }
     let mut names: Vec<_> = silent.into_iter().map(|node| cx.control.name_of(*node)).collect();
-    names.cold_sort_by(Ord::cmp);
+    names.sort_by(Ord::cmp);
     turn.notify(Notice::error(format!(
         "unsure replicas on this node wait for answers from {}: start the nodes that are down; if \
          they or their data are lost and shards have no leader, run `flotilla cluster recover`",

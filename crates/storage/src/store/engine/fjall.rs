@@ -15,7 +15,6 @@ use super::ClosedStore;
 use crate::disk::{Disk, FileDisk};
 use crate::store::StoreError;
 use bytes::{Buf, Bytes};
-use flotilla_types::ColdSort;
 use lsm_tree::{InternalValue, SeqNo, Table, ValueType};
 use std::path::Path;
 use xxhash_rust::xxh3::xxh3_64;
@@ -97,7 +96,7 @@ fn list_journals(disk: &FileDisk) -> Result<Vec<String>, StoreError> {
     let number = |name: &String| name.strip_suffix(".jnl")?.parse::<u64>().ok();
     let mut names = disk.list()?;
     names.retain(|name| number(name).is_some());
-    names.cold_sort_by_key(number);
+    names.sort_by_key(number);
     Ok(names)
 }
 

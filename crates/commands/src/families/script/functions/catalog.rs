@@ -8,7 +8,6 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use flotilla_api::redis::Value;
 use flotilla_lua::Function;
-use flotilla_types::ColdCollect;
 use flotilla_types::wire::{decode_with_format, encode_with_format};
 use std::collections::BTreeSet;
 
@@ -100,7 +99,7 @@ impl Catalog {
             Ok(library.functions().to_vec())
         })?;
         let taken: BTreeSet<String> =
-            self.functions().map(|function| function.name.to_ascii_lowercase()).cold_collect();
+            self.functions().map(|function| function.name.to_ascii_lowercase()).collect();
         cx.charge(10 * taken.len())?;
         let mut functions = Vec::new();
         for Function { name, description, flags } in registered {

@@ -8,7 +8,7 @@ use crate::{Context, Stop};
 use bytes::Bytes;
 use flotilla_api::redis::{Pattern, Value};
 use flotilla_lua::{FUNCTION_FLAGS, library_name};
-use flotilla_types::{ColdCollect, ColdSort, Key};
+use flotilla_types::Key;
 use std::collections::BTreeSet;
 
 /// An unknown option is usually the code in the wrong place, which Redis quotes whole.
@@ -169,9 +169,9 @@ fn unhidden(catalogs: &[Catalog]) -> Vec<(&Owner, &Library)> {
     for catalog in catalogs {
         libraries.extend(catalog.libraries().iter().map(|library| (catalog.owner(), library)));
     }
-    libraries.cold_sort_by_key(|&(_, library)| &library.name);
+    libraries.sort_by_key(|&(_, library)| &library.name);
     let names = |library: &Library| -> BTreeSet<String> {
-        library.functions.iter().map(|function| function.name.to_ascii_lowercase()).cold_collect()
+        library.functions.iter().map(|function| function.name.to_ascii_lowercase()).collect()
     };
     libraries.dedup_by(|(_, shared), (_, own)| {
         shared.name == own.name && names(shared).is_subset(&names(own))
