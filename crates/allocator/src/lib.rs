@@ -1,7 +1,7 @@
 //! The global allocator of each program that links this crate. Only the binary `flotilla` does.
 //!
 //! Every allocation calls functions that are compiled with the `#[global_allocator]`. So it is in
-//! this optimized crate, and not in the command line.
+//! this crate, which the tests optimize too, and not in the command line.
 //!
 //! mimalloc is fast because each thread has its own pages for each size of block. Above 10 KiB,
 //! such a page has 512 KiB, and stays resident until its last block is freed. With values of many

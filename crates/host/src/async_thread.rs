@@ -1,8 +1,5 @@
 //! Threads with their own single-threaded runtime. A task stays on its thread, so only the closure
 //! that creates it must be `Send`.
-//!
-//! A generic or async function is compiled with its caller. So unoptimized crates get a [`Task`]
-//! from optimized ones, and run it through [`spawn_in`] or [`block_on`].
 
 use std::io;
 use std::pin::{Pin, pin};

@@ -80,16 +80,13 @@ pub enum Topic {
     Subscribers,
     Clients,
     Scripts,
-    /// Needs `Feature::Sentinels`.
     Sentinels,
-    /// Needs `Feature::Sentinels`.
     ClientCounts,
     /// The node's copy of `notify-keyspace-events`.
     KeyspaceEvents,
     /// A flush begins, so caching clients must drop all keys.
     Flush,
-    /// The keys with the most load in the shards that the node leads. Needs
-    /// `Feature::HotKeyQuestions`.
+    /// The keys with the most load in the shards that the node leads.
     HotKeys,
 }
 

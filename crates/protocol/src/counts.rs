@@ -1,5 +1,5 @@
-//! Numbers of keys by space. While only database 0 has keys, each encoding is that of format
-//! level 1 (docs/internals/formats.md, "Spaces and types").
+//! Numbers of keys by space. While only database 0 has keys, each encoding is a single number
+//! (docs/internals/formats.md, "Spaces and types").
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use flotilla_types::Space;

@@ -85,8 +85,7 @@ pub struct Probes {
     pub round_trip_max: Micros,
     /// The other end of the slowest link.
     pub farthest: Option<NodeId>,
-    /// How late the latest tick of a second was. A round trip can include such a wait. `None`
-    /// without `Feature::LoopDelays`.
+    /// How late the latest tick of a second was. A round trip can include such a wait.
     #[borsh(skip)]
     #[serde(skip)]
     pub loop_delay: Option<Micros>,

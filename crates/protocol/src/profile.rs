@@ -31,7 +31,7 @@ pub struct NodeProfile {
     pub weight: u32,
     pub formats: Formats,
     /// The format level that its data directory is marked with. Releases that do not support it
-    /// refuse to start there. 0 for a node of release 0.1, which does not report it.
+    /// refuse to start there.
     #[serde(default)]
     pub data_format: u32,
     #[serde(default)]

@@ -230,7 +230,7 @@ pub struct SlotReport {
     /// Only for shards above the size limit.
     pub by_size: Option<Median>,
     pub by_load: Option<Median>,
-    /// How far the shard's clock is ahead of its leader's time. Always 0 at format level 1.
+    /// How far the shard's clock is ahead of its leader's time.
     #[borsh(skip)]
     pub clock_ahead_ms: u64,
 }

@@ -58,7 +58,7 @@ pub enum Relief {
     Removal,
     /// It adds no bytes, or records what it has removed. It passes only a quota.
     Drain,
-    /// Its user may exceed a quota, up to a higher mark. Needs `Feature::BeyondQuotas`.
+    /// Its user may exceed a quota, up to a higher mark.
     Worker,
 }
 

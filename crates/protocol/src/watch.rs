@@ -61,7 +61,7 @@ pub struct Filter {
     pub keys_only: bool,
 }
 
-/// The spaces of a watch. Anything but database 0 needs format level 2.
+/// The spaces of a watch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Spaces {
     One(Space),

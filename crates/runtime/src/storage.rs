@@ -1,5 +1,4 @@
-//! Reads the log and the store before the node runs. Their generic code loops over all data, and
-//! these plain functions keep it in an optimized crate.
+//! Reads the log and the store before the node runs.
 
 use flotilla_config::Limits;
 use flotilla_host::data_dir::DataDir;

@@ -4,11 +4,11 @@
 //! request needs no other thread. Otherwise connection threads do that. Work that can block has
 //! separate threads.
 //!
-//! [`startup`] assembles the crates that do this work, and [`convert`] converts a data directory of
-//! release 0.1. No request for a key runs here, so a release build does not optimize this crate.
+//! [`startup`] assembles the crates that do this work, and [`earlier`] opens the data directories
+//! of earlier releases.
 #![allow(clippy::disallowed_methods, reason = "this crate uses clocks, files and threads")]
 
-pub mod convert;
+pub mod earlier;
 pub mod startup;
 
 pub use startup::local_access::LocalNode;

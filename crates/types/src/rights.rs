@@ -19,7 +19,7 @@ pub struct Rights {
     pub read: Vec<Bytes>,
     /// Prefixes of the keys that the user may write.
     pub write: Vec<Bytes>,
-    /// An administrator has all. Fewer need `Feature::DatabaseSettings`.
+    /// An administrator has all.
     pub databases: DatabaseSet,
     /// Quotas refuse this user only at a higher mark.
     pub is_beyond_quota: bool,

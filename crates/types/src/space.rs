@@ -25,13 +25,13 @@ pub enum Purpose {
     /// A marker for the pages that a range removal has detached from a collection. Earlier
     /// releases would take a garbage marker for the end of the whole collection.
     Detached = 6,
-    /// A library of functions, or a row that lists them. Needs `Feature::Functions`.
+    /// A library of functions, or a row that lists them.
     Function = 8,
     /// The keyspace events of a key in one commit.
     Events = 9,
     /// Stands for a name that no key can have. No such row exists.
     Invalid = 10,
-    /// The definition of an index. Needs `Feature::Search`.
+    /// The definition of an index.
     Index = 11,
 }
 
@@ -40,7 +40,7 @@ impl Space {
     pub const DATABASES: u8 = 16;
     /// The number of spaces.
     pub const COUNT: usize = Space::DATABASES as usize + 1;
-    /// Database 0. All other spaces need format level 2.
+    /// Database 0.
     pub const DEFAULT: Space = Space(0);
     pub const INTERNAL: Space = Space(Space::DATABASES);
 

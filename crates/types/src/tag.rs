@@ -6,7 +6,7 @@ use std::io;
 
 const HAS_PAGES: u8 = 8;
 
-/// All types except `String` and `Json` are collections, and need format level 2.
+/// All types except `String` and `Json` are collections.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum ValueType {
@@ -17,7 +17,7 @@ pub enum ValueType {
     Set = 3,
     SortedSet = 4,
     Stream = 5,
-    /// A document, as compact text. It has no pages, and needs `Feature::Documents`.
+    /// A document, as compact text. It has no pages.
     Json = 6,
 }
 

@@ -1,6 +1,7 @@
 //! Checks rules that the compiler cannot check: the direction of imports, the deterministic core,
-//! the width of lines, module docs, and the links of the docs.
+//! the places for old formats, the width of lines, module docs, and the links of the docs.
 
+mod earlier;
 mod imports;
 mod links;
 
@@ -142,6 +143,7 @@ fn check_file(relative: &str, text: &str, errors: &mut Vec<String>) {
             errors.push(format!("{relative}: {library} is allowed only in {place}"));
         }
     }
+    earlier::check(relative, text, errors);
     let is_in = |crates: &[&str]| {
         crates.iter().any(|name| relative.starts_with(&format!("crates/{name}/src/")))
     };

@@ -14,7 +14,7 @@ use flotilla_node::boot::Identity;
 use flotilla_node::boot::check::compare;
 use flotilla_protocol::request::Formats;
 use flotilla_runtime::storage::verify_log;
-use flotilla_server::convert::{self, Conversion, ConvertError};
+use flotilla_server::earlier::{self, Conversion, ConvertError};
 use flotilla_state_machine::maintenance::check::{CheckedRows, RowCheck};
 use flotilla_state_machine::preview_states;
 use flotilla_storage::disk::{Disk, DiskError, FileDisk};
@@ -105,7 +105,7 @@ impl CheckArgs {
             output_error: None,
         };
         let (log, rows) = match report.marker(dir)? {
-            Marker::Valid(data_dir) if convert::is_needed(&data_dir) => {
+            Marker::Valid(data_dir) if earlier::needs_conversion(&data_dir) => {
                 report.release_01(&data_dir)?
             }
             Marker::Valid(data_dir) => report.current(dir, &data_dir.log(), &data_dir.store())?,
@@ -241,7 +241,7 @@ impl Report {
         let needed = HumanBytes(conversion.needed_bytes());
         let what = format!("release 0.1 wrote it, and its conversion needs {needed} of free space");
         self.finding(Finding::note(name, 0..0, what, CONVERT));
-        self.damage_advice = Some(convert::REPAIR_ADVICE);
+        self.damage_advice = Some(earlier::REPAIR_ADVICE);
         let log = verify_log(&data_dir.log(), RecordLayout::Release01, self);
         if conversion.store.files().verify(self).is_err() {
             return Ok((log, None));

@@ -19,7 +19,7 @@ fn reportable_state(waiter: &Waiter, cx: &Context) -> ClientState {
     let state = waiter.client_state();
     if state >= ClientState::TimedOut && cx.control.allows(Feature::WaitedDepartures) {
         ClientState::Left
-    } else if state >= ClientState::GaveUp && cx.control.allows(Feature::Departures) {
+    } else if state >= ClientState::GaveUp {
         ClientState::GaveUp
     } else {
         ClientState::Open

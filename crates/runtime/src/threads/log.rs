@@ -1,7 +1,7 @@
 //! The log thread appends all waiting jobs and syncs them with one sync.
 //!
 //! - It reports only the number of the last job, which covers all earlier ones.
-//! - Below format level 3, it seals the log when it is idle, so that the last batch counts as
+//! - In a segment of format 1, it seals the log when it is idle, so that the last batch counts as
 //!   synced.
 //! - If the disk is full, the append has no effect, and is retried until there is space.
 //! - Any other error ends the process: after a failed sync, the content of the disk is unknown.

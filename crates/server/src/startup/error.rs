@@ -1,7 +1,7 @@
 //! The errors that end `flotilla serve`.
 
 use super::join::JoinError;
-use crate::convert::ConvertError;
+use crate::earlier::ConvertError;
 use flotilla_config::ConfigError;
 use flotilla_host::data_dir::DataDirError;
 use flotilla_host::error::chain;

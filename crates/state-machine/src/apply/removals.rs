@@ -24,7 +24,7 @@ const UNINDEXED_SEARCHES: usize = 128;
 #[derive(Debug, Default)]
 pub(crate) struct Removals {
     /// Its header is the highest version of a removed row that the queue may lack. That is `None`
-    /// before the first entry of format level 3.
+    /// before the first entry that notes removals.
     queue: RowQueue<Option<Version>>,
     is_changed: bool,
     limit_factor: LimitFactor,

@@ -58,7 +58,7 @@ pub struct ReplicaState {
     pub spaces: SpaceCounts,
     /// The bytes in keys and values.
     pub bytes: u64,
-    /// `None` until the first entry of format level 4.
+    /// `None` until the first entry whose rules begin it.
     pub tally: Option<Tally>,
     pub restore: Option<RestoreState>,
     pub ownership: Ownership,

@@ -166,7 +166,7 @@ pub struct RaftLog<D: Disk> {
     bytes_at_last_move: u64,
     /// Whether the disk may be too small for `segment_count_max` segments.
     is_short_of_space: bool,
-    /// Earlier segments are marked as continued. `None`: the format level forbids such marks.
+    /// Earlier segments are marked as continued. `None`: such marks are not enabled.
     first_unmarked: Option<u64>,
 }
 
@@ -287,8 +287,8 @@ impl<D: Disk> RaftLog<D> {
         }
     }
 
-    /// Continues in segment format 2, which needs format level 3. If the disk is too full for a new
-    /// segment, the current one is finished in its format.
+    /// Continues in segment format 2. If the disk is too full for a new segment, the
+    /// current one is finished in its format.
     pub fn enable_sector_checksums(&mut self) -> Result<(), LogError> {
         self.check_poison()?;
         if self.format == Format::Sectors {

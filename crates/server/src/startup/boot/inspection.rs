@@ -2,7 +2,7 @@
 //! directory. So a refused start changes no file.
 
 use super::storage::{log_error, log_options};
-use crate::convert::{self, Conversion, ConvertError};
+use crate::earlier::{self, Conversion, ConvertError};
 use crate::startup::ServerError;
 use flotilla_config::ServerConfig;
 use flotilla_host::data_dir::DataDir;
@@ -93,7 +93,7 @@ impl Content {
         if !data_dir.log().exists() {
             return Ok(Content::NoLog);
         }
-        if convert::is_needed(data_dir) {
+        if earlier::needs_conversion(data_dir) {
             let conversion =
                 Conversion::read(data_dir).map_err(|error| not_converted(data_dir, error))?;
             return Ok(Content::Release01(Box::new(conversion)));

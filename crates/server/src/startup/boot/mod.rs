@@ -6,7 +6,7 @@ mod inspection;
 mod storage;
 
 use super::second_cluster;
-use crate::convert as earlier;
+use crate::earlier;
 use crate::startup::ServerError;
 use crate::startup::join::{self, JoinError, Seeds};
 use cluster_checks::{check_cluster, check_guessed_host, check_join, find_cluster};

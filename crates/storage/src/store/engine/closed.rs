@@ -52,8 +52,7 @@ impl ClosedStore {
         in_tables + journaled.sum::<usize>() as u64
     }
 
-    /// Keys and values from `from` (inclusive) to `to` (exclusive). The box keeps the merge in this
-    /// crate: some callers are not optimized.
+    /// Keys and values from `from` (inclusive) to `to` (exclusive).
     pub fn rows<'a>(
         &'a self,
         from: &[u8],

@@ -1,21 +1,11 @@
-//! Converts a data directory of release 0.1, once, before its node starts (record 0031).
+//! Converts a data directory of release 0.1, once, before its node starts (decision 31).
 //!
 //! 1. [`Conversion::read`] locks the directory and reads it in today's formats.
 //! 2. [`Conversion::stage`] writes a new log and store beside the old ones, and verifies them.
 //! 3. [`DataDir::commit_conversion`] raises the marker. Before that, release 0.1 still starts, and
 //!    the next conversion begins again. After it, the next start finishes the renames.
 
-mod control;
-mod error;
-mod log;
-mod lost_log;
-mod mixed_cluster;
-mod store;
-
-pub use error::{ConvertError, REPAIR_ADVICE};
-pub(crate) use mixed_cluster::{check_members, skips_levels};
-pub use store::ConvertedStore;
-
+use super::{ConvertError, ConvertedStore, log, lost_log};
 use flotilla_host::data_dir::{CONVERTED_FORMAT, DataDir};
 use flotilla_node::boot::Identity;
 use flotilla_node::boot::check::compare;
@@ -40,7 +30,7 @@ pub struct Conversion {
 }
 
 /// Whether release 0.1 wrote the directory. Its marker is the same as that of 0.2.0.
-pub fn is_needed(data_dir: &DataDir) -> bool {
+pub fn needs_conversion(data_dir: &DataDir) -> bool {
     if data_dir.format() >= CONVERTED_FORMAT {
         return false;
     }
