@@ -52,7 +52,7 @@ pub fn moves(state: &ControlState, observed: &Observed) -> Vec<Move> {
     for (group, record) in &state.groups {
         let report = observed.groups.get(group).map(|r| &r.membership);
         let coming: IdSet<NodeId> =
-            report.map(|actual| joining(record, actual).collect()).unwrap_or_default();
+            report.map_or_default(|actual| joining(record, actual).collect());
         // A replica that is replaced on its own node does not move.
         let going: IdSet<NodeId> = record
             .going()

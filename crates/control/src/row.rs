@@ -14,7 +14,6 @@ use flotilla_protocol::status::{ArchivePoints, ArchiveStatus};
 use flotilla_types::wire::{DecodeError, decode_with_format, encode_with_format};
 use flotilla_types::{EventClasses, GroupId, IdMap, NodeId, SLOT_COUNT};
 use std::collections::BTreeMap;
-use std::io::{self, Read};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RowKey {

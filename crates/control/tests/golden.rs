@@ -310,8 +310,7 @@ impl Cluster {
     fn show(&self, command: &ControlCommand) -> String {
         match command {
             ControlCommand::SetGroup { group, voters, learners, preferred_leader, .. } => {
-                let leader =
-                    preferred_leader.map(|n| format!(" leader={}", name(n))).unwrap_or_default();
+                let leader = preferred_leader.map_or_default(|n| format!(" leader={}", name(n)));
                 format!(
                     "{group} voters={} learners={}{leader}",
                     names(voters.iter().copied()),

@@ -115,9 +115,7 @@ impl NodeSpec {
 
     /// The last lines of the output, for error messages.
     pub fn output_tail(&self) -> String {
-        let text = fs::read(&self.output)
-            .map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
-            .unwrap_or_default();
+        let text = fs::read(&self.output).map_or_default(String::from_utf8_lossy_owned);
         let lines: Vec<&str> = text.lines().collect();
         lines[lines.len().saturating_sub(5)..].join("\n")
     }

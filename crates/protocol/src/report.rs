@@ -110,7 +110,7 @@ impl KeyLoad {
     /// The first few, hottest first.
     pub fn hottest(all: impl Iterator<Item = KeyLoad>) -> Vec<KeyLoad> {
         let mut all = Vec::from_iter(all);
-        all.sort_by(|a, b| b.load.cmp(&a.load));
+        all.sort_by_key(|one| std::cmp::Reverse(one.load));
         all.truncate(KeyLoad::LISTED_MAX);
         all
     }

@@ -14,7 +14,7 @@ use flotilla_storage::store::{
     ClosedStore, Compression, EngineOptions, EngineStore, RecentStore, StoreError,
 };
 use flotilla_storage::verify::{Audience, Silent};
-use flotilla_types::{ByteSize, Feature};
+use flotilla_types::ByteSize;
 use std::path::Path;
 
 /// The store of a real node.

@@ -224,10 +224,10 @@ impl World {
             let removed = self.host_at(node).expect("each machine has a node");
             self.hosts[removed].removal_requested = Some(self.now);
         }
-        self.send_request(host, Request::Admin(request), Waiter::Operator);
+        self.send_as_operator(host, Request::Admin(request), Waiter::Operator);
     }
 
-    pub(crate) fn send_request(&mut self, host: HostNumber, request: Request, waiter: Waiter) {
+    pub(crate) fn send_as_operator(&mut self, host: HostNumber, request: Request, waiter: Waiter) {
         let reply_id = self.add_waiter(waiter, host);
         let expires = self.hosts[host].clock.now(self.now).instant + ms(3_000);
         self.deliver(

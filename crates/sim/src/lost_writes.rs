@@ -11,7 +11,7 @@ use flotilla_storage::disk::{SectorFault, SimulatedDisk};
 use flotilla_storage::log::damage_tail;
 use flotilla_storage::log::remove_newest_segment;
 use flotilla_storage::store::{RecentStore, SimulatedStore};
-use flotilla_types::{Feature, NodeId};
+use flotilla_types::NodeId;
 use std::collections::BTreeSet;
 use std::time::Duration;
 

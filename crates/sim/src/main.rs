@@ -360,7 +360,7 @@ fn run_fleet(script: incidents::Script, seeds: Range<u64>, size: FleetSize) -> E
                 result.incident.describe(),
                 result.nodes,
                 result.moved,
-                result.moved_min.map(|least| least.to_string()).unwrap_or_default(),
+                result.moved_min.map_or_default(|least| least.to_string()),
                 ratio.unwrap_or_default(),
                 result.took.as_secs(),
                 result.replicas_spread,

@@ -25,7 +25,7 @@ use flotilla_protocol::admin::AdminAction;
 use flotilla_state_machine::read::key;
 use flotilla_storage::store::layout::{self, RowPrefix};
 use flotilla_storage::store::{StateStore, StoreView};
-use flotilla_types::{Feature, GroupId, IdMap, IdSet, NodeId, PlantedFault, ReplicaKey};
+use flotilla_types::{GroupId, IdMap, IdSet, NodeId, PlantedFault, ReplicaKey};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::time::Duration;

@@ -288,7 +288,7 @@ fn equal_names_in_different_spaces_follow_a_model() {
     for clock in 2..300 {
         shard.clock = Timestamp(clock);
         let key = &keys[rng.below(4) as usize];
-        let old = model.remove(key).map(|(value, _)| value).unwrap_or_default();
+        let old = model.remove(key).map_or_default(|(value, _)| value);
         let mut value = old.to_vec();
         let start = rng.below(old.len() as u64 + 1) as usize;
         let end = start + rng.below((old.len() - start) as u64 + 1) as usize;

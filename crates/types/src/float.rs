@@ -76,7 +76,7 @@ fn parse(text: &[u8]) -> Option<X87DoubleExtended> {
         return None;
     }
     let text = std::str::from_utf8(text).ok()?.to_ascii_lowercase();
-    let unsigned = text.strip_prefix(['+', '-']).unwrap_or(&text);
+    let unsigned = text.trim_prefix(['+', '-']);
     if matches!(unsigned, "inf" | "infinity") {
         let infinity = X87DoubleExtended::INFINITY;
         return Some(if text.starts_with('-') { -infinity } else { infinity });

@@ -35,9 +35,8 @@ impl FromStr for ByteSize {
 /// `GB` is refused, because it is a power of two in Redis, and a power of ten elsewhere.
 fn factor_of(unit: &str) -> Option<u64> {
     let lower = unit.to_ascii_lowercase();
-    let binary = ["", "ki", "mi", "gi", "ti", "pi"]
-        .iter()
-        .position(|name| *name == lower.strip_suffix('b').unwrap_or(&lower));
+    let binary =
+        ["", "ki", "mi", "gi", "ti", "pi"].iter().position(|name| *name == lower.trim_suffix('b'));
     let decimal = ["", "k", "M", "G", "T", "P"].iter().position(|name| *name == unit);
     binary.map(|power| 1 << (10 * power)).or(decimal.map(|power| 1_000_u64.pow(power as u32)))
 }
@@ -48,7 +47,7 @@ fn power_of_ten(exponent: &str) -> Option<u64> {
 
 /// Rounds down to whole bytes. A fraction without a unit is probably a mistake.
 fn multiply(number: &str, factor: u64) -> Option<u64> {
-    let number = number.strip_prefix('+').unwrap_or(number);
+    let number = number.trim_prefix('+');
     let (whole, fraction) = number.split_once('.').filter(|_| factor > 1).unwrap_or((number, ""));
     let digits = [whole, fraction].concat();
     if digits.is_empty() || !digits.bytes().all(|byte| byte.is_ascii_digit()) {

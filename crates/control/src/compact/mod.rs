@@ -9,7 +9,7 @@ mod tests;
 
 use crate::{ControlAnswer, ControlState, Rebalancing, RowKey, ShardRules};
 use borsh::{BorshDeserialize, BorshSerialize};
-use flotilla_types::{Feature, GroupId, NodeId, SLOT_COUNT, ShardId};
+use flotilla_types::{GroupId, NodeId, SLOT_COUNT, ShardId};
 use std::num::NonZeroU32;
 use std::time::Duration;
 

@@ -12,7 +12,7 @@ use crate::state::{ControlState, NodeState, Rebalancing};
 use flotilla_protocol::keyspace::SlotMap;
 use flotilla_protocol::migration::Migration;
 use flotilla_protocol::report::GroupReport;
-use flotilla_types::{Feature, IdMap, IdSet, Instant, NodeId, ShardId, Slots};
+use flotilla_types::{IdMap, IdSet, Instant, NodeId, ShardId, Slots};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::time::Duration;

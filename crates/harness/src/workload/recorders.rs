@@ -225,7 +225,7 @@ impl Shared {
             }
         };
         let path = format!("/v1/kv/{path}timeout={}ms", self.timeout.as_millis());
-        let body = value.map(|value| self.workload.borrow().bytes(value)).unwrap_or_default();
+        let body = value.map_or_default(|value| self.workload.borrow().bytes(value));
         let operation = self.history.borrow_mut().invoke(client, key, call, now());
         let response = node.exchange_with(method, &path, &headers, &body).await;
         self.failures.add_if_failed(&response);

@@ -164,9 +164,7 @@ impl Writers {
     /// Must be called inside a `LocalSet`.
     pub fn start(load: Load) -> Writers {
         let shared = Rc::new(Shared {
-            tags: (0..load.clients)
-                .map(|client| load.slot(client).map(tag).unwrap_or_default())
-                .collect(),
+            tags: (0..load.clients).map(|client| load.slot(client).map_or_default(tag)).collect(),
             addresses: RefCell::new(load.addresses.clone()),
             stop: Cell::default(),
             expected: RefCell::default(),

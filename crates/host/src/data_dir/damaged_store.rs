@@ -79,7 +79,7 @@ impl StoreFailure {
         Some(if bytes.is_empty() {
             "the reason was not recorded".to_owned()
         } else {
-            String::from_utf8_lossy(&bytes).into_owned()
+            String::from_utf8_lossy_owned(bytes)
         })
     }
 

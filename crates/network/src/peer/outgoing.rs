@@ -1,6 +1,7 @@
 //! Dials peers. Each channel of each peer has an [`Outgoing`], which keeps a connection open and
 //! passes the node's messages to its [`Sender`].
 
+use super::LOG_TARGET;
 use super::Links;
 use super::connection::{self, Encryption};
 use super::handshake::{self, Answer, Hello};

@@ -4,7 +4,6 @@ use super::Cluster;
 use crate::turn::{Context, ControlGroup, Turn};
 use flotilla_protocol::databases::Allowances;
 use flotilla_protocol::message::PeerMessage;
-use flotilla_types::Feature;
 use std::time::Duration;
 
 /// Without limits, figures that have not changed are repeated this often.

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use flotilla_control::planner::PLAN_COMMANDS_MAX;
 use flotilla_control::{ControlChange, ControlChanges, ControlState, PlacementStatus};
 use flotilla_protocol::message::PeerMessage;
-use flotilla_types::{Feature, GroupId, NodeId, ReplicaId, ReplicaKey};
+use flotilla_types::{GroupId, NodeId, ReplicaId, ReplicaKey};
 use std::collections::VecDeque;
 
 /// A node that has missed more changes gets a full copy.

@@ -8,7 +8,6 @@ use crate::turn::{Context, FollowUp, Proposer, Turn};
 use flotilla_control::{ControlAnswer, ControlCommand, NodeState, Refusal};
 use flotilla_protocol::request::NodeProfile;
 use flotilla_protocol::request::{Failure, FailureReason, JoinRequest, Reply};
-use flotilla_types::Feature;
 use flotilla_types::{LogIndex, Term};
 
 /// The joins whose command is not committed yet.

@@ -42,7 +42,7 @@ use flotilla_protocol::databases::Allowances;
 use flotilla_protocol::message::PeerMessage;
 use flotilla_protocol::report::Report;
 use flotilla_protocol::request::{FailureReason, Request};
-use flotilla_types::{Feature, Instant, LogIndex, NodeId, Term};
+use flotilla_types::{Instant, LogIndex, NodeId, Term};
 use join::Joins;
 use operator::OperatorRequests;
 use recovery::{RecoverRequest, Surveys};

@@ -154,7 +154,7 @@ pub(super) fn copy_problems(evidence: &Evidence) -> Vec<String> {
     }
     let mut problems = Vec::new();
     for (name, mut copies) in waiting {
-        copies.sort_by(|a, b| b.missing_bytes.cmp(&a.missing_bytes));
+        copies.sort_by_key(|copy| std::cmp::Reverse(copy.missing_bytes));
         for copy in copies.iter().take(NAMES_MAX) {
             let next = if copy.obstacle().is_some() {
                 "it deletes its old rows of that shard automatically while all other replicas are \

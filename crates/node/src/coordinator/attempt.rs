@@ -13,7 +13,7 @@ use flotilla_protocol::transaction::{
     Decision, Prepare, ShardReply, ShardWrite, TransactionId, Vote,
 };
 use flotilla_types::{
-    Feature, GroupId, IdMap, Instant, OperationResult, Outcome, TransactionResult, planted_bug,
+    GroupId, IdMap, Instant, OperationResult, Outcome, TransactionResult, planted_bug,
 };
 use std::sync::Arc;
 use std::time::Duration;

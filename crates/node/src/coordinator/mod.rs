@@ -26,7 +26,7 @@ use client::Client;
 use flotilla_protocol::age::AgeClock;
 use flotilla_protocol::request::{Cause, Failure, FailureReason, Reply, Request};
 use flotilla_protocol::transaction::{Part, ShardRead, ShardReply, ShardWrite, TransactionId};
-use flotilla_types::{Feature, GroupId, IdMap, Instant, Transaction, planted_bug};
+use flotilla_types::{GroupId, IdMap, Instant, Transaction, planted_bug};
 use key_queue::{KeyQueue, QueuePosition};
 use read::{Progress, Read};
 use reserving::Reserving;

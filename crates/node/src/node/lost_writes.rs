@@ -92,7 +92,7 @@ fn position(end: LogEnd) -> LogPosition {
 impl KnownEnds {
     pub(super) fn new(cx: &Context) -> KnownEnds {
         let log = cx.config.log_at_start;
-        let synced = log.map(|log| position(log.end)).unwrap_or_default();
+        let synced = log.map_or_default(|log| position(log.end));
         KnownEnds { synced, to_send: synced, awaits_peers: log.is_some(), heard: IdMap::new() }
     }
 
@@ -172,7 +172,7 @@ impl Node {
 
     pub(super) fn handle_log_ends(&mut self, from: NodeId, ends: LogEnds) {
         let Node { cx, turn, shards, known_ends, .. } = self;
-        let start = cx.config.log_at_start.map(|log| position(log.end)).unwrap_or_default();
+        let start = cx.config.log_at_start.map_or_default(|log| position(log.end));
         match known_ends.heard.get(&from) {
             None if let Some(reason) = known_ends.find_loss(from, &ends, cx) => {
                 shards.become_unsure(&reason, cx, turn);

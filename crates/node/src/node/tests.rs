@@ -18,10 +18,7 @@ use flotilla_protocol::watch::{Filter, Position, WatchRequest};
 use flotilla_state_machine::{GENESIS_START, ReplicaState};
 use flotilla_storage::log::{LogRecord, RecoveredReplica};
 use flotilla_storage::store::SimulatedStore;
-use flotilla_types::{
-    Condition, Edit, Key, KeyRange, Membership, Mutation, MutationResult, ReplicaKey, RequestId,
-    Space, Timestamp,
-};
+use flotilla_types::{Key, KeyRange, Membership, Mutation, MutationResult, ReplicaKey, Timestamp};
 use std::assert_matches;
 
 /// A node with a replica of the shard, in a control state.
@@ -313,7 +310,7 @@ fn identity_is_saved_if_only_voter_changes() {
             record.voters = members()[..if only_voter { 1 } else { 3 }].to_vec();
         }
         node.adopt_control(control.clone());
-        let records = node.flush(at(0)).log.map(|job| job.batch.records).unwrap_or_default();
+        let records = node.flush(at(0)).log.map_or_default(|job| job.batch.records);
         records.iter().any(|record| matches!(record, LogRecord::Identity(_)))
     };
     assert!(saves_identity(false), "genesis has one voter");

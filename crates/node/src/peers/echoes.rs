@@ -9,7 +9,7 @@ use flotilla_protocol::heartbeat::{Echo, Heartbeat};
 use flotilla_protocol::message::PeerMessage;
 use flotilla_protocol::probes::Micros;
 use flotilla_types::failure_detection::SILENCE_MAX;
-use flotilla_types::{Feature, Instant, NodeId};
+use flotilla_types::{Instant, NodeId};
 
 /// With a wrong MTU, this blocks a new connection before anything relies on it.
 const PADDING: &[u8] = &[0; 16 << 10];

@@ -17,7 +17,7 @@ use crate::turn::effect::Effects;
 use crate::turn::event::Now;
 use flotilla_protocol::message::PeerMessage;
 use flotilla_types::failure_detection::{PROBE_AFTER, SILENCE_MAX};
-use flotilla_types::{Feature, IdSet, Instant, NodeId};
+use flotilla_types::{IdSet, Instant, NodeId};
 use std::time::Duration;
 
 /// The time between two probes of links that are not monitored.

@@ -8,7 +8,7 @@ use crate::turn::effect::{ReplyTo, Waiter};
 use crate::turn::{Context, Turn};
 use flotilla_protocol::request::{Reply, Request};
 use flotilla_protocol::transaction::ShardRead;
-use flotilla_types::{Feature, GroupId, IdMap, Instant, NodeId};
+use flotilla_types::{GroupId, IdMap, Instant, NodeId};
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -4,7 +4,7 @@ use super::{CutOff, Hop, Local, RELAY_PAUSE, Router};
 use crate::turn::Context;
 use flotilla_protocol::request::Request;
 use flotilla_types::failure_detection::RELAY_AFTER;
-use flotilla_types::{Feature, GroupId, IdSet, Instant, NodeId, planted_bug};
+use flotilla_types::{GroupId, IdSet, Instant, NodeId, planted_bug};
 use std::time::Duration;
 
 /// How long a request waits after a node that knew no leader refused it.

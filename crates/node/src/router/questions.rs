@@ -7,7 +7,7 @@ use bytes::Bytes;
 use flotilla_protocol::call::{Answers, Question};
 use flotilla_protocol::message::PeerMessage;
 use flotilla_protocol::request::Reply;
-use flotilla_types::{Feature, IdSet, NodeId};
+use flotilla_types::{IdSet, NodeId};
 use std::collections::BTreeMap;
 
 #[derive(Debug, Default)]

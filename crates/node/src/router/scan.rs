@@ -17,7 +17,7 @@ use crate::turn::{Context, FollowUp, PartId, ScanPartRequest, Turn};
 use flotilla_protocol::message::{PeerMessage, ScanForward};
 use flotilla_protocol::request::{Failure, FailureReason, Reply};
 use flotilla_protocol::scan::{PageFill, ScanChunk, ScanItem, ScanPart, ScanRequest};
-use flotilla_types::{Feature, GroupId, IdMap, IdSet, Instant, NodeId, Slots};
+use flotilla_types::{GroupId, IdMap, IdSet, Instant, NodeId, Slots};
 use std::collections::{BTreeMap, VecDeque};
 
 /// Pages that the clients of one node can read at once. Further requests wait.

@@ -16,8 +16,8 @@ use flotilla_storage::disk::Disk;
 use flotilla_storage::log::{LogBatch, LogError, RaftLog};
 use flotilla_storage::store::layout::RowPrefix;
 use flotilla_types::{
-    Feature, GroupId, IdSet, Instant, Key, LogIndex, NodeId, PlantedFault, ReplicaKey, ShardId,
-    Slots, Timestamp,
+    GroupId, IdSet, Instant, Key, LogIndex, NodeId, PlantedFault, ReplicaKey, ShardId, Slots,
+    Timestamp,
 };
 use std::ops::Range;
 use std::sync::Arc;

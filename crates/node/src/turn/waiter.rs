@@ -17,7 +17,7 @@ use super::effect::ReplyTo;
 use flotilla_protocol::recipient::{ClientState, Presence, Recipient, TRUSTED_TIME};
 use flotilla_protocol::request::Failure;
 use flotilla_protocol::terms::PackedTerms;
-use flotilla_types::{Feature, Instant, WriteTicket, planted_bug};
+use flotilla_types::{Instant, WriteTicket, planted_bug};
 
 /// A client or node that waits for an answer.
 #[derive(Clone, Debug)]

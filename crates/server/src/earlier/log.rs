@@ -62,7 +62,7 @@ pub(super) fn decode_identity(
     let control =
         if copy.is_empty() { genesis.clone() } else { Some(control::decode_state(copy)?) };
     identity.cluster = has_cluster.then_some(cluster);
-    identity.control = control.map(|control| control.encode()).unwrap_or_default();
+    identity.control = control.map_or_default(|control| control.encode());
     Ok((identity, genesis))
 }
 

@@ -73,7 +73,7 @@ fn parse_labels(text: &str) -> Labels {
         assert!(!value.contains('\\') && !value.is_empty(), "unexpected escape: {text}");
         assert!(is_name(name), "invalid label {name}");
         assert!(labels.insert(name.to_owned(), value.to_owned()).is_none(), "duplicate {name}");
-        rest = after.strip_prefix(',').unwrap_or(after);
+        rest = after.trim_prefix(',');
     }
     assert!(rest.is_empty(), "invalid label {rest}");
     labels
@@ -95,7 +95,7 @@ fn check(name: &str, family: &Family) {
     ] {
         assert!(!name.split('_').any(|word| word == unit), "{name} has no base unit");
     }
-    let unit = name.strip_suffix("_total").unwrap_or(name);
+    let unit = name.trim_suffix("_total");
     if name.split('_').any(|word| word == "bytes" || word == "seconds") {
         assert!(
             unit.ends_with("_bytes") || unit.ends_with("_seconds"),

@@ -62,7 +62,7 @@ pub(crate) fn read_rules(yaml: &str) -> Vec<Rule> {
             continue;
         }
         let line = line.trim_start();
-        let key = line.strip_prefix("- ").unwrap_or(line);
+        let key = line.trim_prefix("- ");
         let (key, text) = key.split_once(':').unwrap_or_else(|| panic!("no key: {line}"));
         if key == "alert" {
             rules.push(Rule::default());

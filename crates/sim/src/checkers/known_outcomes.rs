@@ -5,7 +5,7 @@ use crate::machine::network::HostNumber;
 use crate::world::World;
 use flotilla_node::Event;
 use flotilla_protocol::request::{Cause, Reply, Request};
-use flotilla_types::{Feature, GroupId, Instant, Outcome};
+use flotilla_types::{GroupId, Instant, Outcome};
 
 pub(crate) const PROPERTY: &str = "known outcomes";
 

@@ -338,8 +338,7 @@ impl Bank {
             self.expired_leases.extend(found.is_none().then(|| key.clone()));
             return None;
         };
-        let (version, list) =
-            found.map(|(version, list)| (Some(version), list.clone())).unwrap_or_default();
+        let (version, list) = found.map_or_default(|(version, list)| (Some(version), list.clone()));
         let seen = Seen::of(&list);
         *known = (version, list).max(known.clone());
         Some((key.clone(), seen))

@@ -9,7 +9,6 @@ use flotilla_protocol::admin::AdminAction;
 use flotilla_protocol::keyspace::SlotMap;
 use flotilla_protocol::migration::Phase;
 use flotilla_state_machine::GroupApplied;
-use flotilla_types::Feature;
 use flotilla_types::{GroupId, IdMap, LogIndex, Membership, Slots};
 use std::time::Duration;
 

@@ -29,7 +29,7 @@ impl World {
                     let profile = NodeProfile { formats, data_format, ..record.profile.clone() };
                     let join = JoinRequest { id, profile, replace: false, token: None };
                     if let Some(host) = self.any_member() {
-                        self.send_request(host, Request::Join(join), Waiter::Nobody);
+                        self.send_as_operator(host, Request::Join(join), Waiter::Nobody);
                     }
                 }
                 None => self.request_as_operator(AdminAction::FinishUpgrade { is_held: false }),

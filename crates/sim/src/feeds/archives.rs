@@ -14,7 +14,7 @@ use flotilla_feed::{Block, ShardCursor};
 use flotilla_gateway::Gateway;
 use flotilla_protocol::keyspace::shard_of;
 use flotilla_protocol::watch::{ChangeKind, KeyChange};
-use flotilla_types::{Feature, PlantedFault, Timestamp};
+use flotilla_types::{PlantedFault, Timestamp};
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::rc::Rc;

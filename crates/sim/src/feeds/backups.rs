@@ -227,7 +227,7 @@ async fn expect_closed(port: &Port) -> Result<(), FeedError> {
 impl World {
     pub(super) fn restore_elsewhere(&mut self) -> Result<(), Violation> {
         let blocks = self.feeds.backup.take();
-        let sweeps = self.calls.as_ref().map(|calls| calls.sweeps.take()).unwrap_or_default();
+        let sweeps = self.calls.as_ref().map_or_default(|calls| calls.sweeps.take());
         self.run_other_cluster(|world| world.spawn(BACKUP, |port| restore(port, blocks, sweeps)))
     }
 

@@ -353,9 +353,8 @@ fn open_log(
         if entry_bytes <= scenario.node.memory.entry_bytes() as u64 {
             return AppliedIndexes::new();
         }
-        let states = StoreWorker::open(host.store.clone(), None)
-            .map(|(_, states)| states)
-            .unwrap_or_default();
+        let states =
+            StoreWorker::open(host.store.clone(), None).map_or_default(|(_, states)| states);
         states.into_iter().filter_map(|(key, state)| Some((key, state.ok()?.applied.0))).collect()
     };
     let (closed, recovered) =

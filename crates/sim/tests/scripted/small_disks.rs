@@ -90,7 +90,7 @@ fn has_rows(world: &World, host: HostNumber, replica: ReplicaKey) -> bool {
 fn problems(world: &mut World) -> String {
     let Some(host) = leader(world, GroupId::CONTROL) else { return String::new() };
     let health = world.hosts[host].running().expect("it runs").node.view().cluster_health();
-    health.map(|health| health.problems.join("\n")).unwrap_or_default()
+    health.map_or_default(|health| health.problems.join("\n"))
 }
 
 #[track_caller]

@@ -9,7 +9,7 @@ use bytes::{Bytes, BytesMut};
 use flotilla_protocol::put_batch::Puts;
 use flotilla_protocol::transaction::ShardWrite;
 use flotilla_types::wire::{DecodeError, Reader, Write};
-use flotilla_types::{Feature, LimitFactor, Mutation, Timestamp, WriteTicket};
+use flotilla_types::{LimitFactor, Mutation, Timestamp, WriteTicket};
 
 /// The most mutations in one entry.
 pub const ENTRY_KEYS_MAX: usize = 1000;

@@ -152,7 +152,7 @@ impl<S: StateStore> Applier<S> {
         bytes_max: u64,
     ) -> impl FnOnce() -> Result<ScrubStep, StoreError> + Send + use<S> {
         // A step that waits for a thread does not keep a closed view alive.
-        let shared = self.scrubs.get(&replica).map(Arc::downgrade).unwrap_or_default();
+        let shared = self.scrubs.get(&replica).map_or_default(Arc::downgrade);
         let gives_way = self.store.merge_status().needs_views_closed;
         move || {
             let Some(shared) = shared.upgrade() else { return Ok(ScrubStep::Gone) };

@@ -91,7 +91,7 @@ pub fn recover_sectors(input: &[u8]) {
 pub fn segment_of(disk: &SimulatedDisk) -> Vec<u8> {
     let bytes = disk.content(&segment_name(1)).expect("a log has a first segment");
     let end = bytes.iter().rposition(|&byte| byte != 0).map_or(0, |last| last + 1);
-    bytes.get(SEGMENT_HEADER_BYTES as usize..end).map(<[u8]>::to_vec).unwrap_or_default()
+    bytes.get(SEGMENT_HEADER_BYTES as usize..end).map_or_default(<[u8]>::to_vec)
 }
 
 /// Sets position and checksum of each batch, until a batch has an invalid length.

@@ -153,7 +153,7 @@ async fn ask_all(nodes: &LimitedNodes, clients: usize, words: &[&str]) -> anyhow
             Err(error) => bail!("{}: {error:#}", words[0]),
         }
     }
-    let example = refusals.first().map(|error| format!(" ({error})")).unwrap_or_default();
+    let example = refusals.first().map_or_default(|error| format!(" ({error})"));
     Ok(format!("{} of {clients} refused{example}", refusals.len()))
 }
 

@@ -112,8 +112,7 @@ pub fn plan_recovery(survey: &Survey) -> RecoveryPlan {
             continue;
         }
         let members = membership
-            .map(|membership| membership.members().into_values().collect::<IdSet<_>>())
-            .unwrap_or_default();
+            .map_or_default(|membership| membership.members().into_values().collect::<IdSet<_>>());
         let members = members.into_iter().chain(record.all().map(|member| member.node));
         let gone: IdSet<NodeId> = members.filter(|node| absent.contains(node)).collect();
         let kept = choose_replica(&left, membership);

@@ -43,7 +43,7 @@ impl View<'_> {
                 has_stranger: cx.peers.strangers.contains(id, now),
                 takes_replicas: record.state == NodeState::Active && record.profile.weight > 0,
                 has_replicas: with_replicas.contains(&id),
-                links: report_of(id).map(|report| report.links.clone()).unwrap_or_default(),
+                links: report_of(id).map_or_default(|report| report.links.clone()),
             };
             (id, evidence)
         });

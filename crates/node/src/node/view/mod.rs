@@ -18,7 +18,7 @@ use flotilla_protocol::status::{IndexReport, Location};
 use flotilla_protocol::verdict::{VerdictStage, VerdictStatus};
 use flotilla_state_machine::recoveries_before;
 use flotilla_types::failure_detection::NO_LEADER_TIME_MAX;
-use flotilla_types::{Feature, GroupId, Key, NodeId, Timestamp};
+use flotilla_types::{GroupId, Key, NodeId, Timestamp};
 
 /// The cluster and this node, as of the last event of the node.
 #[derive(Clone, Copy)]

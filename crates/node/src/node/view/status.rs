@@ -13,9 +13,7 @@ use flotilla_protocol::status::{
     ShardStatus,
 };
 use flotilla_types::failure_detection::DOWN_AFTER;
-use flotilla_types::{
-    Feature, GroupId, IdMap, IdSet, Membership, NodeId, ReplicaId, Role, ShardId, Slots,
-};
+use flotilla_types::{GroupId, IdMap, IdSet, Membership, NodeId, ReplicaId, Role, ShardId, Slots};
 
 /// The shards of one node.
 #[derive(Clone, Copy, Default)]

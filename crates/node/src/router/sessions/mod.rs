@@ -26,7 +26,7 @@ use flotilla_protocol::session::{Settled, Settlement};
 use flotilla_protocol::transaction::{ShardReply, ShardWrite};
 use flotilla_state_machine::recoveries_before;
 use flotilla_types::wire::Reader;
-use flotilla_types::{Feature, GroupId, IdMap, Instant, Outcome};
+use flotilla_types::{GroupId, IdMap, Instant, Outcome};
 use session::{STEP_TIMEOUT, Session};
 use std::sync::Arc;
 use std::time::Duration;

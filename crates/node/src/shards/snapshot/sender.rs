@@ -347,7 +347,7 @@ impl Transfers {
         if !outgoing.is_urgent {
             self.rate_limit.spend(chunk.bytes.len() as u64);
         }
-        let state = outgoing.position.as_ref().map(|(_, state)| state.clone()).unwrap_or_default();
+        let state = outgoing.position.as_ref().map_or_default(|(_, state)| state.clone());
         let finish = if last {
             outgoing.message.take().map(|message| (Box::new(message), state))
         } else {

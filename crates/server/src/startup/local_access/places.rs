@@ -70,7 +70,7 @@ fn token_file_of(descriptor: PathBuf) -> Option<PathBuf> {
     let directory = target.parent()?;
     let name = target.file_name()?.to_str()?;
     // systemd removes a runtime directory when its user logs out.
-    let name = name.strip_suffix(" (deleted)").unwrap_or(name);
+    let name = name.trim_suffix(" (deleted)");
     let is_in_data_directory = directory.join(name) == DataDir::local_token_file(directory);
     let is_in_runtime_directory = directory.ends_with(DIRECTORY)
         && name.strip_suffix(".json").is_some_and(|address| address.parse::<SocketAddr>().is_ok());
