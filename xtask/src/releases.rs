@@ -21,7 +21,8 @@ pub(crate) fn run(filter: &str) -> Result<()> {
         Command::new("cargo")
             .args(["test", "--workspace", "--test", "end_to_end"])
             .arg(format!("earlier_binaries::{filter}"))
-            .args(["--", "--ignored", "--nocapture", "--test-threads=1"])
+            // One test only waits for scrubs, and the others mostly wait for disks and elections.
+            .args(["--", "--ignored", "--nocapture", "--test-threads=5"])
             .env("EARLIER_RELEASES", releases),
     )
 }

@@ -11,14 +11,15 @@ use zip::{ZipArchive, ZipWriter};
 /// The mode of each path, and the modification time and checksum of each file.
 pub(crate) type Fingerprint = BTreeMap<PathBuf, (u32, Option<(SystemTime, u32)>)>;
 
-/// Leaves out the output of the nodes, which names paths of the machine.
+/// Leaves out the output of the nodes, which names paths of the machine, and the unfinished spare
+/// files of logs, which are large and which each start deletes.
 pub(crate) fn pack(dir: &Path, archive: &Path) {
     let mut writer = ZipWriter::new(File::create_new(archive).expect("a new file"));
     for path in walk(dir).iter().skip(1) {
         let name = path.strip_prefix(dir).expect("it is inside").to_str().expect("text");
         if path.is_dir() {
             writer.add_directory(name, SimpleFileOptions::default()).expect("a new name");
-        } else if !name.ends_with(".output") {
+        } else if !name.ends_with(".output") && !name.ends_with("/filling") {
             writer.start_file(name, SimpleFileOptions::default()).expect("a new name");
             std::io::copy(&mut File::open(path).expect("a file"), &mut writer).expect("a copy");
         }

@@ -1,9 +1,10 @@
 //! Runs nodes of any release. It uses only the flags and fields that all releases have.
 
-use super::{archive, fixtures};
+use super::{PREVIOUS_LEVEL, archive, current_binary, fixtures};
 use crate::cluster::TestCluster;
 use crate::{WAIT_MAX, block_on};
 use flotilla_client::{Connection, Response};
+use flotilla_local_cluster::free_addresses;
 use serde_json::Value;
 use std::net::SocketAddr;
 use std::path::Path;
@@ -17,12 +18,21 @@ impl TestCluster {
         cluster
     }
 
+    /// Applies from the next start of each node.
+    pub(crate) fn add_redis_listeners(&mut self) {
+        let addresses = free_addresses(self.size(), None).expect("free ports");
+        for (node, address) in addresses.into_iter().enumerate() {
+            self.nodes.spec_mut(node).resp = Some(address);
+        }
+    }
+
     pub(crate) fn launch(&mut self, node: usize, binary: &Path) {
         self.nodes.set_binary(binary.to_owned());
         self.restart(node);
     }
 
-    /// Starts the nodes that do not run, and waits until all vote in all groups.
+    /// Starts the nodes that do not run, and waits until all vote in all groups. This release
+    /// must also have left the format levels that it does not support.
     pub(crate) fn start_all(&mut self, binary: &Path) {
         for node in 0..self.size() {
             if !self.nodes.has_process(node) {
@@ -44,6 +54,26 @@ impl TestCluster {
             let has_control = items(&status["control"]["voters"]).len() == self.size();
             (has_control && items(&status["shards"]).iter().all(is_complete)).then_some(())
         });
+        if binary == current_binary() {
+            self.wait_for("a supported level", || (self.level() >= PREVIOUS_LEVEL).then_some(()));
+        }
+    }
+
+    /// The format level of the cluster, according to its first node.
+    pub(crate) fn level(&self) -> u32 {
+        self.json("/v1/cluster")["format_level"].as_u64().expect("a level") as u32
+    }
+
+    pub(crate) fn wait_for_level(&self, level: u32) {
+        self.wait_for(&format!("level {level}"), || (self.level() == level).then_some(()));
+    }
+
+    /// The format level in the marker of a data directory.
+    pub(crate) fn marked_level(&self, node: usize) -> u32 {
+        let marker = std::fs::read_to_string(self.spec(node).data_dir.join("flotilla-data"));
+        let marker = marker.expect("a marker");
+        let level = marker.strip_prefix("flotilla data-dir, format ").expect("the usual text");
+        level.trim_end().parse().expect("a number")
     }
 
     /// Starts a node that must exit with 1, and returns its output.
@@ -61,7 +91,7 @@ impl TestCluster {
         self.wait_for("the end of the upgrade", || (finish() == 200).then_some(()));
     }
 
-    /// Sends a request such as `GET /livez` to n1, again after a server error.
+    /// Sends a request such as `GET /livez` to the first node, again after a server error.
     pub(crate) fn request(&self, line: &str, headers: &str, body: &[u8]) -> Response {
         let attempt = || send(self.spec(0).http, line, headers, body);
         self.wait_for(line, || attempt().filter(|response| response.status < 500))

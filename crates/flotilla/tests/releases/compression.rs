@@ -1,4 +1,4 @@
-//! Tables are compressed exactly when no node can return to release 0.2.0.
+//! Tables are compressed from the first start of a node.
 
 use super::cluster::send;
 use super::{RELEASE_02, current_binary};
@@ -48,14 +48,9 @@ fn new_cluster_and_joining_node_compress_from_their_first_start() {
 }
 
 #[test]
-fn upgraded_node_compresses_from_its_first_start_after_the_upgrade() {
+fn node_with_plain_tables_compresses_from_its_first_start() {
     let mut cluster = TestCluster::unpack(RELEASE_02, "one-stopped");
     checkpoint(&mut cluster, current_binary(), 'Q');
-    assert!(!is_compressed(&cluster, 0, 'Q'));
-    cluster.start_all(current_binary());
-    cluster.finish_upgrade();
-    cluster.stop_all();
-    checkpoint(&mut cluster, current_binary(), 'R');
-    assert!(is_compressed(&cluster, 0, 'R'));
+    assert!(is_compressed(&cluster, 0, 'Q'));
     cluster.command_of(current_binary(), "check --data-dir n1");
 }

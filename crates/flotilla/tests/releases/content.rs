@@ -85,6 +85,15 @@ impl Content {
         self.put(cluster, "ballast1", b"short");
     }
 
+    /// Writes so much to shard 0 that its split takes seconds under a rate limit.
+    pub(crate) fn fill_shard_0(&mut self, cluster: &TestCluster) {
+        let keys = (0..1_000).map(|number| format!("bulk{number}"));
+        let is_in_shard = |key: &String| cluster.json(&format!("/v1/locate/{key}"))["shard"] == 0;
+        for key in keys.filter(is_in_shard).take(64) {
+            self.put(cluster, &key, &[7; 48 << 10]);
+        }
+    }
+
     /// Adds a user, transactions and a split, which release 0.1 does not have.
     pub(crate) fn write_features_of_02(&mut self, cluster: &TestCluster, binary: &Path) {
         let created = cluster.command_of(binary, "user create reader --read a/");

@@ -1,12 +1,14 @@
-//! A recorded archive, and the data directory of its standby.
+//! Recorded archives, and the data directory of a standby.
 
 use super::collections::start_with;
-use super::current_binary;
+use super::{RELEASE_04, RELEASE_05, RELEASE_06, RELEASE_07, current_binary};
 use crate::cluster::TestCluster;
 use crate::redis::Redis;
 use flotilla_api::redis::Value;
 use std::fs;
 
+pub(super) const RELEASES_WITH_ARCHIVES: [&str; 4] =
+    [RELEASE_04, RELEASE_05, RELEASE_06, RELEASE_07];
 pub(super) const LATER_WRITE: &str = "SET after-the-standby 1";
 
 pub(super) fn start_with_all_types(cluster: &mut TestCluster) -> Redis {
@@ -19,6 +21,19 @@ pub(super) fn write_all_types(redis: &mut Redis) {
     let types = TestCluster::unpack("level-3", "one-types");
     for line in fs::read_to_string(types.path("commands.txt")).expect("text").lines() {
         redis.run(line);
+    }
+}
+
+#[test]
+fn archive_of_each_release_is_restored_whole() {
+    let mut primary = TestCluster::new(1);
+    let mut expected = start_with_all_types(&mut primary);
+    expected.run(LATER_WRITE);
+    for release in RELEASES_WITH_ARCHIVES {
+        let mut empty = TestCluster::unpack(release, "archive");
+        let mut restored = start_with(&mut empty, current_binary());
+        empty.command_of(current_binary(), "restore archive");
+        restored.assert_equals(&mut expected);
     }
 }
 

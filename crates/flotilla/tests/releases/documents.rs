@@ -1,13 +1,10 @@
-//! A recorded node, backup and export with JSON documents and an index, and their refusal at
-//! earlier levels.
+//! A recorded node, backup and export with JSON documents and an index.
 
 use super::collections::start_with;
-use super::{RELEASE_06, current_binary};
+use super::current_binary;
 use crate::cluster::TestCluster;
 use crate::redis::Redis;
 use flotilla_api::redis::Value;
-use flotilla_local_cluster::follower::Follower;
-use std::process::Command;
 
 const DEADLINE_MS: i64 = 4_102_444_800_000;
 
@@ -99,8 +96,8 @@ fn assert_rows_serve(cluster: &TestCluster, redis: &mut Redis) {
     assert!(String::from_utf8_lossy(&nearest.body).contains(r#""d7""#));
 }
 
-/// The node, and the commands that copy its keys.
-fn start_recorded() -> (TestCluster, [String; 3]) {
+#[test]
+fn node_backup_and_export_open_whole() {
     let mut recorded = TestCluster::unpack("level-6", "one-documents");
     let mut redis = start_with(&mut recorded, current_binary());
     assert_whole(&mut redis);
@@ -110,12 +107,6 @@ fn start_recorded() -> (TestCluster, [String; 3]) {
         format!("import {}", recorded.path("export").display()),
         format!("import --from redis://{}", recorded.spec(0).resp.expect("a Redis port")),
     ];
-    (recorded, commands)
-}
-
-#[test]
-fn node_backup_and_export_open_whole() {
-    let (recorded, commands) = start_recorded();
     for command in commands {
         let mut empty = TestCluster::new(1);
         let mut redis = start_with(&mut empty, current_binary());
@@ -134,100 +125,4 @@ fn node_backup_and_export_open_whole() {
     let commands = output_of("export --format resp --prefix small");
     let position = |word| commands.find(word).unwrap_or_else(|| panic!("{commands}"));
     assert!(position("DEL") < position("JSON.SET") && position("JSON.SET") < position("PEXPIREAT"));
-}
-
-#[test]
-fn archive_with_documents_traps_no_cluster_whose_upgrade_is_open() {
-    let mut primary = TestCluster::new(1);
-    let mut source = start_with(&mut primary, current_binary());
-    let archive = primary.path("archive").display().to_string();
-    let follow = |cluster: &TestCluster, words: &[&str]| {
-        let mut command = Command::new(current_binary());
-        command.args(words).args([&archive, "--follow", "--endpoint", &cluster.endpoints()]);
-        Follower::start(command, &cluster.path("follower")).expect("it runs")
-    };
-    let mut backup = follow(&primary, &["backup", "--interval=1s"]);
-    let mut store = |line| {
-        source.run(line);
-        crate::block_on(backup.catch_up(crate::WAIT_MAX)).expect("a point");
-    };
-    let start_empty = || {
-        let mut cluster = TestCluster::unpack(RELEASE_06, "one-types");
-        let mut redis = start_with(&mut cluster, current_binary());
-        redis.run("FLUSHALL");
-        (cluster, redis)
-    };
-    // Returns the time in the advice.
-    let refuse = |cluster: &TestCluster, flag| {
-        let (code, output) =
-            cluster.try_command(current_binary(), &format!("restore {archive} {flag}"));
-        assert!(code == 1 && output.contains("needs format level 6"), "{flag}: {output}");
-        output.trim_end().rsplit_once("--at ").unwrap_or_else(|| panic!("{output}")).1.to_owned()
-    };
-
-    store("SET first 1");
-    let (standby, mut promoted) = start_empty();
-    let mut loader = follow(&standby, &["restore"]);
-    crate::block_on(loader.catch_up(crate::WAIT_MAX)).expect("a loaded point");
-    drop(loader);
-    store("SET second 2");
-    store("JSON.SET document $ 3");
-
-    let (empty, mut redis) = start_empty();
-    for flag in ["--archive", "--follow"] {
-        refuse(&empty, flag);
-        assert_eq!(redis.try_run("DBSIZE"), Value::Integer(0), "{flag}");
-    }
-    refuse(&standby, "--follow");
-    let time = refuse(&standby, "--promote --force");
-    standby
-        .command_of(current_binary(), &format!("restore {archive} --promote --force --at {time}"));
-    assert_eq!(promoted.run("DBSIZE"), Value::Integer(2));
-}
-
-#[test]
-fn documents_are_refused_until_the_upgrade_ends() {
-    let (_recorded, commands) = start_recorded();
-    let mut cluster = TestCluster::unpack(RELEASE_06, "one-types");
-    let mut redis = start_with(&mut cluster, current_binary());
-    redis.run("FLUSHALL");
-    std::fs::write(cluster.path("rows.csv"), "key,name\nk,Ada\n").expect("written");
-    let import = format!("import --documents {}", cluster.path("rows.csv").display());
-    for command in commands.iter().chain(&[import, "put k 1 --type json".to_owned()]) {
-        let (code, output) = cluster.try_command(current_binary(), command);
-        assert!(code == 1 && output.contains("needs format level 6"), "{command}: {output}");
-    }
-    assert_eq!(redis.run("KEYS *"), Value::Array(Vec::new()));
-    let accepting = format!("{} --allow-incomplete", commands[2]);
-    let (code, output) = cluster.try_command(current_binary(), &accepting);
-    assert!(code == 0 && output.contains("its type ReJSON-RL needs format level 6"), "{output}");
-    assert_eq!(redis.run("KEYS *"), Value::Array(vec![Value::bulk("string")]));
-
-    let put = r#"[{"put":{"key":"k","type":"json","value":"1"}}]"#;
-    for is_upgraded in [false, true] {
-        if is_upgraded {
-            cluster.finish_upgrade();
-        }
-        for (line, body) in [
-            ("PUT /v1/kv/k?type=json", "1".to_owned()),
-            ("PUT /v1/indexes/h", r#"{"prefix":"k","fields":{"t":"tag"}}"#.to_owned()),
-            ("GET /v1/indexes/h/search", String::new()),
-            ("POST /v1/batch", format!(r#"{{"ops":{put}}}"#)),
-            ("POST /v1/txn", format!(r#"{{"else":{put}}}"#)),
-        ] {
-            let status = cluster.request(line, "", body.as_bytes()).status;
-            assert_eq!(status == 409, !is_upgraded, "{line}: {status}");
-        }
-        assert_eq!(cluster.json("/v1/indexes")["indexes"][0]["name"] == "h", is_upgraded);
-        for line in ["JSON.SET k $ 2", "FT.CREATE i SCHEMA t TAG"] {
-            let reply = format!("{:?}", redis.try_run(line));
-            let expected = if is_upgraded { "OK" } else { "needs format level 6" };
-            assert!(reply.contains(expected), "{line}: {reply}");
-        }
-        assert_eq!(format!("{:?}", redis.run("MODULE LIST")).contains("search"), is_upgraded);
-        for line in ["MODULE LIST", "INFO modules", "COMMAND INFO json.get"] {
-            let reply = format!("{:?}", redis.run(line)).to_lowercase();
-            assert_eq!(reply.contains("json"), is_upgraded, "{line}");
-        }
-    }
 }

@@ -1,7 +1,6 @@
-//! The two promises to users of earlier releases: their data opens whole, and their programs keep
-//! working. `fixtures/README.md` describes the recorded files.
+//! Two promises: the data of every earlier release opens whole, and programs for the last release
+//! keep working. `fixtures/README.md` describes the recorded files.
 
-mod api_01;
 mod archive;
 mod backup_limits;
 pub(crate) mod cluster;
@@ -11,13 +10,14 @@ mod content;
 mod continuous_backup;
 mod documents;
 mod earlier_binaries;
+mod first_start;
 mod names;
 mod packed_writes;
 mod redis_7_4;
 mod refusals;
 mod replicas;
 mod stored_data;
-mod unfinished_upgrade;
+mod unfinished_work;
 
 use crate::binary as current_binary;
 use flotilla_protocol::request::Formats;
@@ -31,6 +31,8 @@ const RELEASE_04: &str = "0.4.0";
 const RELEASE_05: &str = "0.5.0";
 const RELEASE_06: &str = "0.6.0";
 const RELEASE_07: &str = "0.7.0";
+/// That of the last release, to which a cluster can return until its upgrade ends.
+const PREVIOUS_LEVEL: u32 = Formats::SUPPORTED.min;
 const NEWEST_LEVEL: u32 = Formats::SUPPORTED.max;
 
 fn current_source() -> PathBuf {

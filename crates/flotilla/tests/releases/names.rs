@@ -1,10 +1,8 @@
 //! The public names of a release: commands, flags, variables, settings, routes, fields, codes,
-//! metrics and Redis commands. None may disappear.
+//! metrics and Redis commands. A name of the last release may disappear only if the changelog
+//! says so.
 
-use super::{
-    RELEASE_01, RELEASE_02, RELEASE_03, RELEASE_04, RELEASE_05, RELEASE_06, RELEASE_07,
-    current_binary, current_source, fixtures,
-};
+use super::{RELEASE_07, current_binary, current_source, fixtures};
 use crate::cluster::TestCluster;
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -14,27 +12,57 @@ use std::path::Path;
 
 type Names = BTreeSet<String>;
 
-/// Only a joining node of release 0.1 got this code.
-const UNUSED_CODE: &str = r#"error problem+json.code = "not_member""#;
-/// It let any website read the figures of a node with the API of 0.1.
-const UNSAFE_HEADER: &str = "GET /v1/stats 200 header Access-Control-Allow-Origin";
+/// The removals since the last release: the word in the changelog, and the names that it covers,
+/// with all names below them. Aliases and hidden flags are not among the recorded names.
+const REMOVALS: [(&str, &[&str]); 17] = [
+    // Only the API of 0.1 had this header.
+    ("--api", &["flag serve --api", "GET /v1/stats 200 header Access-Control-Allow-Origin"]),
+    ("FLOTILLA_API", &["variable FLOTILLA_API"]),
+    ("api", &["setting api", "GET /v1/cluster 200 json.api"]),
+    ("health", &["GET /v1/cluster 200 json.health[]"]),
+    ("health_report", &["GET /v1/cluster 200 json.health_report"]),
+    ("upgrade_unfinished", &[r#"error problem+json.code = "upgrade_unfinished""#]),
+    ("flotilla_http_body_bytes", &["metric flotilla_http_body_bytes"]),
+    ("flotilla_http_requests_in_flight", &["metric flotilla_http_requests_in_flight"]),
+    ("--endpoints", &[]),
+    ("--key-column", &[]),
+    ("--value-column", &[]),
+    ("--ignore-column", &[]),
+    ("--number-column", &[]),
+    ("--delimiter", &[]),
+    ("--format ndjson", &[]),
+    ("--format jsonl", &[]),
+    ("--format tsv", &[]),
+];
 
 #[test]
-fn no_name_of_an_earlier_release_has_disappeared() {
+fn only_the_listed_names_of_the_last_release_have_disappeared() {
     let current = collect(current_binary(), &current_source());
-    let mut missing = Vec::new();
-    for release in
-        [RELEASE_01, RELEASE_02, RELEASE_03, RELEASE_04, RELEASE_05, RELEASE_06, RELEASE_07]
-    {
-        let listed = fs::read_to_string(fixtures(release).join("names.txt")).expect("a list");
-        assert!(listed.lines().count() > 500);
-        let lost = listed.lines().filter(|name| {
-            let is_dropped = [UNUSED_CODE, UNSAFE_HEADER].contains(name);
-            !current.contains(*name) && !is_dropped && !is_hidden_flag(name)
-        });
-        missing.extend(lost.map(|name| format!("{release}: {name}")));
-    }
+    let listed = fs::read_to_string(fixtures(RELEASE_07).join("names.txt")).expect("a list");
+    assert!(listed.lines().count() > 500);
+    let is_lost = |name: &&str| !current.contains(*name) && !is_removed(name);
+    let missing =
+        Vec::from_iter(listed.lines().filter(is_lost).filter(|name| !is_hidden_flag(name)));
     assert!(missing.is_empty(), "{missing:#?}");
+}
+
+#[test]
+fn changelog_names_each_removal() {
+    let changelog = fs::read_to_string(current_source().join("CHANGELOG.md")).expect("a file");
+    let section = changelog.split("\n## ").find(|section| section.starts_with("Unreleased"));
+    let code = Vec::from_iter(section.unwrap_or_default().split('`').skip(1).step_by(2));
+    // A flag may follow its command.
+    let is_named =
+        |word: &str| code.iter().any(|span| *span == word || span.ends_with(&format!(" {word}")));
+    let words = REMOVALS.into_iter().map(|(word, _)| word);
+    let missing = Vec::from_iter(words.filter(|word| !is_named(word)));
+    assert!(missing.is_empty(), "the section \"Unreleased\" does not name {missing:?}");
+}
+
+fn is_removed(name: &str) -> bool {
+    let removed = REMOVALS.into_iter().flat_map(|(_, names)| names);
+    let mut rests = removed.filter_map(|start| name.strip_prefix(start));
+    rests.any(|rest| rest.is_empty() || rest.starts_with([' ', '.']))
 }
 
 /// Whether the name is a flag that works, although the help does not list it.
@@ -54,14 +82,12 @@ pub(crate) fn collect(binary: &Path, source: &Path) -> Names {
     add_command(&cluster, binary, "", &mut names);
     add_routes(&cluster.json("/openapi.json"), &mut names);
 
-    let read = |file: &str| fs::read_to_string(source.join(file)).unwrap_or_default();
+    let read = |file: &str| fs::read_to_string(source.join(file)).expect("a file");
     for line in read("config/flotilla.toml").lines() {
         let key = line.trim_start_matches(['#', ' ']).split_once(" = ").map(|(key, _)| key);
         names.extend(key.filter(|key| !key.contains(' ')).map(|key| format!("setting {key}")));
     }
-    // Releases up to 0.3.0 have the page at the second path.
-    let page = ["docs/reference/metrics.md", "docs/metrics.md"].map(read).concat();
-    for row in page.lines().filter(|line| line.starts_with("| `")) {
+    for row in read("docs/reference/metrics.md").lines().filter(|line| line.starts_with("| `")) {
         let metrics = words(row).filter(|word| word.starts_with("flotilla_"));
         names.extend(metrics.map(|metric| format!("metric {metric}")));
     }
@@ -69,9 +95,7 @@ pub(crate) fn collect(binary: &Path, source: &Path) -> Names {
     for line in String::from_utf8_lossy(&metrics).lines() {
         names.extend(line.strip_prefix("# TYPE ").map(|metric| format!("metric {metric}")));
     }
-    if names.contains("command txn") {
-        add_redis_commands(&mut cluster, binary, &mut names);
-    }
+    add_redis_commands(&mut cluster, binary, &mut names);
     names
 }
 
@@ -106,10 +130,10 @@ fn add_command(cluster: &TestCluster, binary: &Path, command: &str, names: &mut 
 }
 
 fn add_redis_commands(cluster: &mut TestCluster, binary: &Path, names: &mut Names) {
-    let address = flotilla_local_cluster::free_addresses(1, None).expect("a free port")[0];
+    cluster.add_redis_listeners();
     cluster.kill_all();
-    cluster.nodes.spec_mut(0).resp = Some(address);
     cluster.start_all(binary);
+    let address = cluster.spec(0).resp.expect("a Redis port");
     let mut stream = std::net::TcpStream::connect(address).expect("a Redis listener");
     let mut reply = String::new();
     stream.write_all(b"COMMAND\r\nQUIT\r\n").expect("a request");

@@ -43,15 +43,3 @@ fn node_backup_and_export_open_whole() {
         assert_whole(&mut redis);
     }
 }
-
-#[test]
-fn newer_backup_is_refused_before_the_cluster_closes() {
-    let recorded = TestCluster::unpack("level-3", "one-redis-7-4");
-    let mut earlier = TestCluster::unpack("level-2", "one-types");
-    let mut redis = start_with(&mut earlier, current_binary());
-    redis.run("FLUSHALL");
-    let restore = format!("restore {}", recorded.path("backup").display());
-    let (code, output) = earlier.try_command(current_binary(), &restore);
-    assert!(code == 1 && output.contains("needs format level 3"), "{output}");
-    assert_eq!(redis.run("INCR k"), Value::Integer(1));
-}

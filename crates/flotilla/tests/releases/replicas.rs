@@ -26,7 +26,7 @@ pub(crate) fn verify(cluster: &mut TestCluster) {
     let first = read(&cluster.spec(0).data_dir);
     for (node, spec) in cluster.nodes.specs().enumerate() {
         cluster.command_of(current_binary(), &format!("check --data-dir {}", spec.name));
-        assert_eq!(read(&spec.data_dir), first, "{} differs from n1", spec.name);
+        assert_eq!(read(&spec.data_dir), first, "{} differs from the first node", spec.name);
         let output = cluster.output(node);
         assert!(
             !["damage", "differ", "panic"].iter().any(|word| output.contains(word)),

@@ -2,15 +2,17 @@
 
 use super::content::{Content, Preserved};
 use super::{
-    NEWEST_LEVEL, RELEASE_01, RELEASE_02, RELEASE_03, RELEASE_04, RELEASE_05, RELEASE_06,
-    RELEASE_07, archive, current_binary, replicas,
+    NEWEST_LEVEL, PREVIOUS_LEVEL, RELEASE_01, RELEASE_02, RELEASE_03, RELEASE_04, RELEASE_05,
+    RELEASE_06, RELEASE_07, archive, current_binary, replicas,
 };
 use crate::cluster::TestCluster;
 
 /// Starts the stopped nodes with this release, and compares them with their content.
 pub(crate) fn assert_opens_whole(cluster: &mut TestCluster) {
     let content = Content::load(cluster);
+    let may_return = cluster.marked_level(0) == PREVIOUS_LEVEL;
     cluster.start_all(current_binary());
+    assert_eq!(cluster.level(), if may_return { PREVIOUS_LEVEL } else { NEWEST_LEVEL });
     content.verify(cluster, Preserved::Versions);
     cluster.kill_all();
     cluster.start_all(current_binary());
@@ -161,33 +163,49 @@ fn interrupted_conversion_begins_again_and_keeps_the_old_files() {
     assert_eq!(old_files(&cluster, "n1/release-0.1"), before);
 }
 
+/// Release 0.7.0 has committed the conversion, and was killed before it moved the new files.
 #[test]
-fn directory_keeps_its_marker_and_its_log_format_until_the_upgrade_ends() {
-    let releases = [
-        (RELEASE_02, 1),
-        (RELEASE_03, 2),
-        (RELEASE_04, 3),
-        (RELEASE_05, 4),
-        (RELEASE_06, 5),
-        (RELEASE_07, 6),
-    ];
-    for (release, level) in releases {
+fn conversion_that_07_has_left_open_is_finished() {
+    let mut cluster = TestCluster::unpack(RELEASE_03, "one-killed");
+    let old = TestCluster::unpack(RELEASE_01, "one-killed");
+    let staging = cluster.path("n1/converting");
+    std::fs::create_dir(&staging).expect("a new directory");
+    std::fs::write(staging.join("api-0.1"), "").expect("a new file");
+    for part in ["log", "store"] {
+        let place = cluster.path("n1").join(part);
+        std::fs::rename(&place, staging.join(part)).expect("the new files");
+        std::fs::rename(old.path("n1").join(part), &place).expect("the old files");
+    }
+    assert_opens_whole(&mut cluster);
+    assert!(!staging.exists() && cluster.path("n1/release-0.1/log").exists());
+}
+
+#[test]
+fn directory_of_the_last_release_keeps_its_marker_until_the_upgrade_ends() {
+    let mut cluster = TestCluster::unpack(RELEASE_07, "one-killed");
+    cluster.start_all(current_binary());
+    let end = || cluster.json("/v1/cluster")["upgrade"]["earlier_release_until_ms"].as_u64();
+    cluster.wait_for("a scheduled upgrade", end);
+    assert_eq!((cluster.marked_level(0), cluster.level()), (PREVIOUS_LEVEL, PREVIOUS_LEVEL));
+    cluster.finish_upgrade();
+    assert_eq!((cluster.marked_level(0), cluster.level()), (NEWEST_LEVEL, NEWEST_LEVEL));
+}
+
+#[test]
+fn older_directory_gets_the_newest_formats_at_its_first_start() {
+    for release in [RELEASE_01, RELEASE_02, RELEASE_03, RELEASE_04, RELEASE_05, RELEASE_06] {
         let mut cluster = TestCluster::unpack(release, "one-killed");
+        cluster.add_redis_listeners();
         cluster.start_all(current_binary());
-        let marker =
-            || std::fs::read_to_string(cluster.path("n1/flotilla-data")).expect("a marker");
-        let end = || cluster.json("/v1/cluster")["upgrade"]["earlier_release_until_ms"].as_u64();
-        if level < NEWEST_LEVEL {
-            cluster.wait_for("a scheduled upgrade", end);
-        }
-        assert_eq!(marker(), format!("flotilla data-dir, format {level}\n"));
-        assert_eq!(newest_segment_format(&cluster), Some(if level < 3 { 1 } else { 2 }));
-        cluster.finish_upgrade();
-        assert_eq!(marker(), format!("flotilla data-dir, format {NEWEST_LEVEL}\n"));
+        assert_eq!((cluster.marked_level(0), cluster.level()), (NEWEST_LEVEL, NEWEST_LEVEL));
+        assert!(cluster.json("/v1/cluster")["upgrade"].is_null(), "{release}");
         cluster.wait_for("sector checksums", || {
             cluster.ask("PUT /v1/kv/key", "", b"");
             newest_segment_format(&cluster).filter(|format| *format == 2)
         });
+        // These need the state that the levels 2, 4 and 6 have added.
+        cluster.command_of(current_binary(), "put document 1 --type json --db 1");
+        cluster.wait_for_counted_bytes();
     }
 }
 

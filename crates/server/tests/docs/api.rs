@@ -33,28 +33,18 @@ async fn insert_version(server: &Server, command: &mut CurlCommand) {
 }
 
 #[test]
-fn examples_of_earlier_releases_keep_their_status() {
-    for examples in [
-        include_str!("examples/29d5a4b.txt"),
-        include_str!("examples/438c30b.txt"),
-        include_str!("examples/0.3.0.txt"),
-        include_str!("examples/0.4.0.txt"),
-        include_str!("examples/0.5.0.txt"),
-        include_str!("examples/0.6.0.txt"),
-        include_str!("examples/0.7.0.txt"),
-    ] {
-        with_server(async |server| {
-            let commands = curl_commands(examples);
-            assert!(commands.len() > 30);
-            for mut command in commands {
-                insert_version(server, &mut command).await;
-                let headers: Vec<&str> = command.headers.iter().map(String::as_str).collect();
-                let response =
-                    server.send(&command.method, &command.target, &headers, &command.body).await;
-                assert_eq!(response.status, command.status, "{command:?}: {response:?}");
-            }
-        });
-    }
+fn examples_of_the_last_release_keep_their_status() {
+    with_server(async |server| {
+        let commands = curl_commands(include_str!("examples/0.7.0.txt"));
+        assert!(commands.len() > 30);
+        for mut command in commands {
+            insert_version(server, &mut command).await;
+            let headers: Vec<&str> = command.headers.iter().map(String::as_str).collect();
+            let response =
+                server.send(&command.method, &command.target, &headers, &command.body).await;
+            assert_eq!(response.status, command.status, "{command:?}: {response:?}");
+        }
+    });
 }
 
 #[test]

@@ -1,14 +1,39 @@
-//! Records the fixtures of a continuous backup with its standby, and of the data of Redis 7.4.
+//! Records the fixtures of continuous backups and a standby, and of the data of Redis 7.4.
 
 use super::archives::follow;
 use super::recording::record;
+use super::{binary_of, commit_of};
 use crate::cluster::TestCluster;
 use crate::releases::collections::start_with;
-use crate::releases::continuous_backup::{LATER_WRITE, start_with_all_types};
+use crate::releases::continuous_backup::{
+    LATER_WRITE, RELEASES_WITH_ARCHIVES, start_with_all_types, write_all_types,
+};
 use crate::releases::{current_binary, redis_7_4};
 use flotilla_local_cluster::follower::Follower;
 use std::fs;
+use std::path::Path;
 use std::process::Command;
+
+#[test]
+#[ignore = "needs the binaries of earlier releases"]
+fn record_archives_of_releases() {
+    for release in RELEASES_WITH_ARCHIVES {
+        record(release, "archive", || write_archive(&binary_of(commit_of(release))));
+    }
+}
+
+/// An archive with a base and later changes, without its cluster.
+pub(super) fn write_archive(binary: &Path) -> TestCluster {
+    let mut primary = TestCluster::new(1);
+    let mut redis = start_with(&mut primary, binary);
+    write_all_types(&mut redis);
+    let result = TestCluster::new(1);
+    let backup = format!("backup --follow {} --interval 1s", result.path("archive").display());
+    follow(&primary, binary, &backup, || true);
+    redis.run(LATER_WRITE);
+    follow(&primary, binary, &backup, || true);
+    result
+}
 
 #[test]
 #[ignore = "writes to the source tree"]

@@ -5,7 +5,7 @@ use crate::cluster::TestCluster;
 use crate::redis::Redis;
 use crate::releases::collections::start_with;
 use crate::releases::continuous_backup::write_all_types;
-use crate::releases::current_binary;
+use crate::releases::{PREVIOUS_LEVEL, current_binary};
 use flotilla_local_cluster::spawn_bound;
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -78,14 +78,15 @@ fn assert_continued(old: &Path) {
     add_point(&primary, old, &mut expected);
     follow_archive(&standby, new);
 
-    // Until the primary's upgrade ends, its archive keeps the earlier format.
     primary.stop_all();
     expected = start_with(&mut primary, new);
-    add_point(&primary, old, &mut expected);
-    add_point(&primary, new, &mut expected);
-    assert_restores(old, &restore, &mut expected);
-
-    primary.finish_upgrade();
+    if primary.level() == PREVIOUS_LEVEL {
+        // Until the primary's upgrade ends, its archive keeps the earlier format.
+        add_point(&primary, old, &mut expected);
+        add_point(&primary, new, &mut expected);
+        assert_restores(old, &restore, &mut expected);
+        primary.finish_upgrade();
+    }
     add_point(&primary, new, &mut expected);
     assert_restores(new, &restore, &mut expected);
     standby.command_of(new, &format!("{restore} --promote"));

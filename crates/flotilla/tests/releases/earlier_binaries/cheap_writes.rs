@@ -1,4 +1,4 @@
-//! The writes that get cheaper forms at format level 6: pipelines of `SET` and `SETBIT`, and
+//! The writes that have cheaper forms in the log: pipelines of `SET` and `SETBIT`, and
 //! changes of a large sorted set. Their result follows from the number of rounds.
 
 use crate::redis::Redis;

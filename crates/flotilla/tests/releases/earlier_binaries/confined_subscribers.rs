@@ -67,10 +67,9 @@ fn upgrade_and_return(size: usize, voters_of_07: usize) {
     let mut of_blog = blog.subscribe_at_all_nodes(&cluster);
     cluster.finish_upgrade();
     wait_for_voters(&cluster, size);
-    for spec in cluster.nodes.specs() {
-        let marker = || std::fs::read_to_string(spec.data_dir.join("flotilla-data")).ok();
-        let is_raised = |marker: &String| marker.ends_with(&format!(" {NEWEST_LEVEL}\n"));
-        cluster.wait_for("the new level", || marker().filter(is_raised));
+    for node in 0..size {
+        let is_raised = || cluster.marked_level(node) == NEWEST_LEVEL;
+        cluster.wait_for("the new level", || is_raised().then_some(()));
     }
     // A node delivers the messages of a publisher in order, so a leaked one would come first.
     for publisher in 0..size {

@@ -12,8 +12,6 @@ pub(super) struct QueueClient {
     node: SocketAddr,
     connection: Option<Redis>,
     pub(super) rounds: u64,
-    /// Whether each round also has [`cheap_writes`].
-    pub(super) has_cheap_writes: bool,
 }
 
 fn name_for(node: SocketAddr) -> String {
@@ -22,7 +20,7 @@ fn name_for(node: SocketAddr) -> String {
 
 impl QueueClient {
     pub(super) fn new(node: SocketAddr) -> QueueClient {
-        QueueClient { node, connection: None, rounds: 0, has_cheap_writes: false }
+        QueueClient { node, connection: None, rounds: 0 }
     }
 
     pub(super) fn disconnect(&mut self) {
@@ -34,13 +32,10 @@ impl QueueClient {
         cheap_writes::verify(redis, &name_for(self.node), self.rounds);
     }
 
-    /// The replies of its queues survive a failover at format level 2 too. Each queue keeps
-    /// some jobs, so that a repeated pop would take one.
+    /// Each queue keeps some jobs, so that a repeated pop would take one.
     pub(super) fn run_round(&mut self) {
         let redis = self.connection.get_or_insert_with(|| Redis::at(self.node));
-        if self.has_cheap_writes {
-            cheap_writes::write(redis, &name_for(self.node), self.rounds);
-        }
+        cheap_writes::write(redis, &name_for(self.node), self.rounds);
         let counter = format!("load/rounds/{}", self.node.port());
         let queue = format!("load/queue/{}/{}", self.node.port(), self.rounds % QUEUES);
         let visits = self.rounds / QUEUES;

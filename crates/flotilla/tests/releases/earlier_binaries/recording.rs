@@ -1,6 +1,7 @@
 //! Writes the fixtures that do not exist yet. An existing one is never written again.
 
-use super::{CLUSTERS, THIS_RELEASE, all_types, binary_of, source_of, write_cluster};
+use super::archive_recording::write_archive;
+use super::{CLUSTERS, COMMIT_03, THIS_RELEASE, all_types, binary_of, write_cluster};
 use crate::cluster::TestCluster;
 use crate::releases::collections::start_with;
 use crate::releases::content::Content;
@@ -32,6 +33,8 @@ fn record_this_release() {
     }
     record_release(THIS_RELEASE);
     record(THIS_RELEASE, "one-types", || all_types::write(current_binary()));
+    record(THIS_RELEASE, "archive", || write_archive(current_binary()));
+    record_names();
     record_api_examples();
 }
 
@@ -107,9 +110,12 @@ fn record_release(release: &str) {
         let ballast_mib = if name == "one-stopped" { 70 } else { 0 };
         record(release, name, || write_cluster(release, name, ballast_mib));
     }
-    let list = fixtures(release).join("names.txt");
+}
+
+fn record_names() {
+    let list = fixtures(THIS_RELEASE).join("names.txt");
     if !list.exists() {
-        let names = names::collect(&binary_of(release), &source_of(release));
+        let names = names::collect(current_binary(), &current_source());
         let lines: String = names.into_iter().map(|name| name + "\n").collect();
         fs::write(list, lines).expect("a new file");
     }
@@ -171,10 +177,11 @@ fn recovered() -> TestCluster {
 
 /// Its logs have converted entries, and new ones after them.
 fn converted() -> TestCluster {
+    let binary = &binary_of(COMMIT_03);
     let mut cluster = write_cluster(RELEASE_01, "three-killed", 0);
-    cluster.start_all(current_binary());
+    cluster.start_all(binary);
     let mut content = Content::load(&cluster);
-    content.write_features_of_02(&cluster, current_binary());
+    content.write_features_of_02(&cluster, binary);
     content.save(&cluster);
     cluster.kill_all();
     for spec in cluster.nodes.specs() {

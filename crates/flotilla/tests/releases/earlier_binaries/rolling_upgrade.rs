@@ -1,14 +1,14 @@
-//! Upgrades a cluster node by node under load, returns to its release, and upgrades it again.
+//! Upgrades a cluster of the last release node by node under load, returns to that release, and
+//! upgrades it again.
 
 use super::queue_client::QueueClient;
-use super::{COMMIT_03, COMMIT_04, COMMIT_05, COMMIT_06, COMMIT_07, binary_of, write_cluster};
+use super::{COMMIT_07, binary_of, write_cluster};
 use crate::cluster::TestCluster;
 use crate::releases::cluster::send;
 use crate::releases::collections::start_with;
 use crate::releases::content::{Content, Preserved};
-use crate::releases::{NEWEST_LEVEL, RELEASE_02, current_binary, replicas};
+use crate::releases::{NEWEST_LEVEL, PREVIOUS_LEVEL, current_binary, replicas};
 use flotilla_local_cluster::follower::{Follower, now_ms};
-use flotilla_local_cluster::free_addresses;
 use serde_json::{Value, json};
 use std::net::SocketAddr;
 use std::path::Path;
@@ -29,69 +29,23 @@ const ATTEMPTS_MAX: usize = 3_000;
 struct Load {
     rounds: AtomicU64,
     is_over: AtomicBool,
-    /// One for each node, if the release has queues. It is locked while its node restarts.
+    /// One for each node. It is locked while its node restarts.
     queues: Vec<Mutex<QueueClient>>,
 }
 
 #[test]
 #[ignore = "needs the binaries of earlier releases"]
-fn upgrade_from_02_and_return_lose_nothing() {
-    let cluster = write_cluster(RELEASE_02, "three-stopped", 0);
-    upgrade_return_and_upgrade(cluster, RELEASE_02, Load::default());
-}
-
-#[test]
-#[ignore = "needs the binaries of earlier releases"]
-fn upgrade_from_03_and_return_lose_nothing() {
-    upgrade_with_queues(COMMIT_03);
-}
-
-#[test]
-#[ignore = "needs the binaries of earlier releases"]
-fn upgrade_from_04_and_return_lose_nothing() {
-    upgrade_with_queues(COMMIT_04);
-}
-
-#[test]
-#[ignore = "needs the binaries of earlier releases"]
-fn upgrade_from_05_and_return_lose_nothing() {
-    upgrade_with_queues(COMMIT_05);
-}
-
-#[test]
-#[ignore = "needs the binaries of earlier releases"]
-fn upgrade_from_06_and_return_lose_nothing() {
-    upgrade_with_queues(COMMIT_06);
-}
-
-#[test]
-#[ignore = "needs the binaries of earlier releases"]
 fn upgrade_from_07_and_return_lose_nothing() {
-    upgrade_with_queues(COMMIT_07);
-}
-
-fn upgrade_with_queues(release: &str) {
-    let old = &binary_of(release);
-    let mut cluster = write_cluster(release, "three-stopped", 0);
+    let old = &binary_of(COMMIT_07);
+    let mut cluster = write_cluster(COMMIT_07, "three-stopped", 0);
     // The ports of stopped nodes would count as free.
     cluster.start_all(old);
-    let addresses = free_addresses(cluster.size(), None).expect("free ports");
+    cluster.add_redis_listeners();
     cluster.stop_all();
-    let mut load = Load::default();
-    for (node, address) in addresses.into_iter().enumerate() {
-        cluster.nodes.spec_mut(node).resp = Some(address);
-        let mut client = QueueClient::new(address);
-        client.has_cheap_writes = [COMMIT_06, COMMIT_07].contains(&release);
-        load.queues.push(Mutex::new(client));
-    }
-    upgrade_return_and_upgrade(cluster, release, load);
-}
-
-fn upgrade_return_and_upgrade(mut cluster: TestCluster, release: &str, load: Load) {
-    let old = &binary_of(release);
     cluster.start_all(old);
-    let backup = [COMMIT_06, COMMIT_07].contains(&release).then(|| start_backup(&cluster, old));
-    let load = Arc::new(load);
+    let backup = start_backup(&cluster, old);
+    let queues = cluster.nodes.redis_addresses().into_iter().map(QueueClient::new);
+    let load = Arc::new(Load { queues: queues.map(Mutex::new).collect(), ..Load::default() });
     let start_worker = |node| {
         let load = Arc::clone(&load);
         std::thread::spawn(move || load.run_queues(node))
@@ -107,6 +61,7 @@ fn upgrade_return_and_upgrade(mut cluster: TestCluster, release: &str, load: Loa
     load.wait_for_rounds(&cluster);
     for binary in [current_binary(), old, current_binary()] {
         replace_nodes(&mut cluster, binary, &load);
+        assert_eq!(cluster.level(), PREVIOUS_LEVEL);
     }
     cluster.finish_upgrade();
     load.wait_for_rounds(&cluster);
@@ -117,15 +72,10 @@ fn upgrade_return_and_upgrade(mut cluster: TestCluster, release: &str, load: Loa
         client.join().expect("all requests succeed in the end");
     }
 
-    if let Some(backup) = backup {
-        verify_backup(&cluster, backup, &load);
-    }
+    verify_backup(&cluster, backup, &load);
     let rounds = load.rounds.load(Relaxed);
     assert_eq!(cluster.json("/v1/kv/load/shared"), rounds);
     cluster.ask("DELETE /v1/kv?prefix=load/", "", b"");
-    if release == COMMIT_03 {
-        wait_for_receipts_to_expire(&cluster);
-    }
     Content::load(&cluster).verify(&cluster, Preserved::Versions);
     replicas::verify(&mut cluster);
     assert!(cluster.refusal(0, old).contains(&format!("format {NEWEST_LEVEL}")));
@@ -156,19 +106,10 @@ fn verify_backup(cluster: &TestCluster, mut backup: Follower, load: &Load) {
     }
 }
 
-/// The receipts of level 2 last a minute. While they expire, replicas stop at different versions.
-fn wait_for_receipts_to_expire(cluster: &TestCluster) {
-    cluster.ask("PUT /v1/kv/timer?ttl=65s", "", b"");
-    let has_expired = || cluster.request("GET /v1/kv/timer", "", b"").status == 404;
-    cluster.wait_for("the expiry of receipts", || has_expired().then_some(()));
-}
-
 fn replace_nodes(cluster: &mut TestCluster, binary: &Path, load: &Load) {
     for node in 0..cluster.size() {
-        let mut paused = load.queues.get(node).map(lock);
-        if let Some(client) = &mut paused {
-            client.disconnect();
-        }
+        let mut paused = lock(&load.queues[node]);
+        paused.disconnect();
         // After a kill, the other release has to apply the log.
         if node == 1 {
             cluster.kill(node)

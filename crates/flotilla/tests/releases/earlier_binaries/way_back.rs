@@ -1,33 +1,14 @@
-//! Until the upgrade ends, the earlier release reads what this release stores.
+//! Until the upgrade ends, the last release reads what this release stores.
 
-use super::{COMMIT_03, COMMIT_04, COMMIT_05, COMMIT_06, COMMIT_07, binary_of};
+use super::{COMMIT_07, binary_of};
 use crate::cluster::TestCluster;
 use crate::releases::compression::{checkpoint, tables, value};
-use crate::releases::{RELEASE_02, current_binary};
-use std::path::Path;
-
-#[test]
-#[ignore = "needs the binaries of earlier releases"]
-fn earlier_releases_read_checkpoints_merges_and_backups_until_the_upgrade_ends() {
-    for release in [RELEASE_02, COMMIT_03, COMMIT_04, COMMIT_05] {
-        assert_reads_newer_files(&binary_of(release));
-        println!("{release}: equal");
-    }
-}
-
-#[test]
-#[ignore = "needs the binaries of earlier releases"]
-fn checkpoints_merges_and_backups_of_this_release_open_in_06() {
-    assert_reads_newer_files(&binary_of(COMMIT_06));
-}
+use crate::releases::current_binary;
 
 #[test]
 #[ignore = "needs the binaries of earlier releases"]
 fn checkpoints_merges_and_backups_of_this_release_open_in_07() {
-    assert_reads_newer_files(&binary_of(COMMIT_07));
-}
-
-fn assert_reads_newer_files(old: &Path) {
+    let old = &binary_of(COMMIT_07);
     let mut cluster = TestCluster::new(1);
     checkpoint(&mut cluster, old, 'A');
     let first_table = tables(&cluster, 0).remove(0);
