@@ -52,7 +52,7 @@ impl Request {
         self
     }
 
-    /// Database 0 adds no parameter, so earlier releases accept the request.
+    /// Database 0 is the default, and adds no parameter.
     #[must_use]
     pub fn in_database(mut self, space: Space) -> Request {
         if !space.is_default() {

@@ -9,7 +9,7 @@ use flotilla_protocol::call::has_written;
 use flotilla_protocol::request::{Failure, Reply};
 use flotilla_protocol::transaction::ShardReply;
 use flotilla_protocol::watch::{KeyChange, Watched};
-use flotilla_types::{Outcome, Permit, Pool, PoolId, Pools, SMALL_BYTES_MAX};
+use flotilla_types::{Permit, Pool, PoolId, Pools, SMALL_BYTES_MAX};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
@@ -103,17 +103,6 @@ impl UnreadReplies {
         permit.ok_or_else(Failure::too_many_unread)
     }
 
-    /// Like [`UnreadReplies::add_reply`], in a cluster whose calls write only with a
-    /// [promise](UnreadReplies::promise).
-    pub fn add_promised_reply(&self, reply: Reply) -> Reply {
-        match reply {
-            Reply::Called(body) if body.len() > LARGE_CALL_BYTES && has_written(&body) => {
-                Reply::Called(self.reads.charge(body.len()).attach(body))
-            }
-            reply => self.add_reply(reply),
-        }
-    }
-
     /// Counts the values of a read, or replaces the reply with a failure.
     pub fn add_reply(&self, reply: Reply) -> Reply {
         match reply {
@@ -129,11 +118,13 @@ impl UnreadReplies {
                 failed @ Reply::Failed(_) => failed,
                 reply => Reply::Stale { lag_ms, reply: Box::new(reply) },
             },
-            // The call may have written, so dropping its reply is the last resort.
-            Reply::Called(body) if body.len() > LARGE_CALL_BYTES && self.is_far_beyond_share() => {
-                let outcome =
-                    if has_written(&body) { Outcome::Unknown } else { Outcome::NotApplied };
-                Reply::Failed(Failure::too_many_unread().with_outcome(outcome))
+            // A call writes only with a promise of space, so that reply is never dropped.
+            Reply::Called(body)
+                if body.len() > LARGE_CALL_BYTES
+                    && !has_written(&body)
+                    && self.is_far_beyond_share() =>
+            {
+                Reply::Failed(Failure::too_many_unread())
             }
             Reply::Called(body) if body.len() > SMALL_BYTES_MAX => {
                 Reply::Called(self.reads.charge(body.len()).attach(body))
@@ -256,11 +247,11 @@ mod tests {
     fn promised_reply_is_never_dropped_but_stops_further_promises() {
         let unread = unread_replies();
         let held = [CALL_EXCESS_BYTES_MAX, 200_000, 200_000]
-            .map(|length| unread.add_promised_reply(reply_of_write(length)));
+            .map(|length| unread.add_reply(reply_of_write(length)));
         assert!(held.iter().all(|reply| matches!(reply, Reply::Called(_))));
         assert!(unread.promise(200_000).is_err());
         let read = Reply::Called(vec![0; 200_000].into());
-        assert_eq!(unread.add_promised_reply(read), Reply::Failed(Failure::too_many_unread()));
+        assert_eq!(unread.add_reply(read), Reply::Failed(Failure::too_many_unread()));
         drop(held);
         assert!(unread.promise(200_000).is_ok());
     }
@@ -268,11 +259,10 @@ mod tests {
     #[test]
     fn only_large_replies_of_calls_are_dropped_far_beyond_the_share() {
         let unread = unread_replies();
-        let add = |length: usize| unread.add_reply(reply_of_write(length));
+        let add = |length: usize| unread.add_reply(Reply::Called(vec![0; length].into()));
         let held = [add(CALL_EXCESS_BYTES_MAX), add(200_000), add(LARGE_CALL_BYTES)];
         assert!(held.iter().all(|reply| matches!(reply, Reply::Called(_))));
-        let unknown = Failure::too_many_unread().with_outcome(Outcome::Unknown);
-        assert_eq!(add(200_000), Reply::Failed(unknown));
+        assert_eq!(add(200_000), Reply::Failed(Failure::too_many_unread()));
         drop(held);
         assert_matches!(add(200_000), Reply::Called(_));
     }

@@ -170,7 +170,6 @@ fn unauthorized(detail: &str) -> Problem {
     Problem::new(ErrorCode::Unauthorized, detail)
 }
 
-/// Whether the header has a token of Flotilla, even an incomplete one.
 fn parse_credentials(header: &[u8]) -> Option<String> {
     let (scheme, value) = std::str::from_utf8(header).ok()?.split_once(' ')?;
     if scheme.eq_ignore_ascii_case("bearer") {

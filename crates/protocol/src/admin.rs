@@ -294,7 +294,7 @@ pub struct ReshardTask {
     pub shards_total: u32,
     /// The number of shards afterwards.
     pub shards_planned: u32,
-    /// The minimum that is stored now, also in a dry run. Earlier releases do not report it.
+    /// The minimum that is stored now, also in a dry run.
     #[serde(default)]
     pub shards_min: u32,
     /// Those of the request that have not ended.

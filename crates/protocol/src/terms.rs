@@ -104,11 +104,6 @@ impl Terms {
 impl PackedTerms {
     pub const NONE: PackedTerms = PackedTerms(None);
 
-    #[inline]
-    pub fn is_empty(&self) -> bool {
-        self.0.is_none()
-    }
-
     /// Its clones stay as they are.
     pub fn change(&mut self, change: impl FnOnce(&mut Terms)) {
         let mut terms = Terms::clone(self);
@@ -159,10 +154,10 @@ mod tests {
     #[test]
     fn request_without_terms_carries_one_empty_word() {
         assert_eq!(size_of::<PackedTerms>(), size_of::<usize>());
-        assert!(PackedTerms::from(Terms::default()).is_empty());
+        assert!(PackedTerms::from(Terms::default()).0.is_none());
         let tried = PackedTerms::from(Terms::of_try());
         let mut plain = tried.clone();
         plain.change(|terms| terms.is_try = false);
-        assert!(plain.is_empty() && tried.is_try);
+        assert!(plain.0.is_none() && tried.is_try);
     }
 }

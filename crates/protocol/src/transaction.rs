@@ -19,8 +19,8 @@ use flotilla_types::wire::{DecodeError, Reader, Write};
 use flotilla_types::{GroupId, Key, NodeId, OperationResult, Slots, Transaction};
 use std::time::Duration;
 
-/// The longest wait of a transaction with locks in lower shards. Their
-/// leaders abort it after 5 s, and with it the older attempts of its node in the same shard.
+/// The longest wait of a transaction with locks in lower shards. Their leaders abort it after 5 s,
+/// and with it the older attempts of its node in the same shard.
 pub const WAIT_WITH_LOCKS_MAX: Duration = Duration::from_secs(3);
 
 /// The number of [`ShardWrite::Run`] in the derived encoding.

@@ -331,7 +331,7 @@ impl Driver {
         for (reply_id, reply) in replies {
             // Values that another node has read count here, because the client is connected to
             // this node.
-            let reply = self.shared.unread.add_promised_reply(reply);
+            let reply = self.shared.unread.add_reply(reply);
             self.reply(reply_id, reply);
         }
         for job in reads {

@@ -96,7 +96,7 @@ const NODE: Layers = &[
     &["memory"],
 ];
 
-const SERVER: Layers = &[&["startup"], &["convert"]];
+const SERVER: Layers = &[&["startup"], &["earlier"]];
 const NETWORK: Layers = &[&["peer"], &["tls"]];
 
 pub(super) fn check(root: &Path, errors: &mut Vec<String>) -> Result<()> {

@@ -54,7 +54,6 @@ impl Blocks {
             return response.next().await;
         }
         let mut request = nodes.pin(Request::new(Method::GET, &self.path).endless());
-        // An empty id would ask for the format of 0.2.0.
         if let Some(id) = &self.from {
             request = request.header("last-event-id", BASE64_URL_SAFE_NO_PAD.encode(id));
         }

@@ -3,7 +3,7 @@
 use super::cluster::{items, send};
 use super::current_binary;
 use crate::cluster::TestCluster;
-use flotilla_state_machine::apply::converted::DIGEST_PAUSED;
+use flotilla_state_machine::apply::earlier::DIGEST_PAUSED;
 use flotilla_state_machine::{DIGEST_EVERY, preview_states};
 use flotilla_storage::store::{ClosedStore, layout};
 use flotilla_types::{GroupId, Version};

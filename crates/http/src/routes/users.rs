@@ -194,12 +194,10 @@ fn rights_of(
     let role = if beyond_quota { ", beyond quota" } else { "" };
     request
         .audit(format!("user {name}: admin {admin}, read {read:?}, write {write:?}{listed}{role}"));
-    if beyond_quota {
-        if write.is_empty() && !admin {
-            let detail = "only a user who may write can exceed a quota: add prefixes to read and \
-                          write, '' for all keys";
-            return Err(invalid(detail.to_owned()));
-        }
+    if beyond_quota && write.is_empty() && !admin {
+        let detail = "only a user who may write can exceed a quota: add prefixes to read and \
+                      write, '' for all keys";
+        return Err(invalid(detail.to_owned()));
     }
     let prefixes = |texts: Vec<String>| texts.into_iter().map(Bytes::from).collect();
     let rights = Rights {

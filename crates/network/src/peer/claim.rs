@@ -13,30 +13,19 @@ use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 const GREETING_TIME_MAX: Duration = Duration::from_secs(2);
-const HELLO_DELAY_MAX: Duration = Duration::from_millis(700);
 const GREETINGS_MAX: usize = 64;
 
 /// The hello of a member of another cluster.
 #[derive(Clone, Debug)]
 pub struct Claim {
-    /// HOST:PORT of that member's HTTP API. Releases up to 0.4.0 do not send it.
+    /// HOST:PORT of that member's HTTP API.
     pub http: Option<String>,
 }
 
 impl Claim {
-    /// A member has expected another key. Releases up to 0.4.0 send no hello after that.
-    pub(super) async fn of_failed_handshake(error: &std::io::Error) -> Option<Claim> {
-        let refusal = rustls::Error::AlertReceived(rustls::AlertDescription::HandshakeFailure);
-        if error.get_ref()?.downcast_ref() != Some(&refusal) {
-            return None;
-        }
-        sleep(HELLO_DELAY_MAX).await;
-        Some(Claim { http: None })
-    }
-
     /// `None` for the probes of `reach`, which expect no member.
     pub(super) fn of(hello: &Hello) -> Option<Claim> {
         // It becomes a part of a printed command.
@@ -66,10 +55,7 @@ pub async fn wait_for_claim(listener: &TcpListener, tls: &Acceptor) -> Claim {
 }
 
 async fn read(stream: TcpStream, tls: Acceptor) -> Option<Claim> {
-    let mut stream = match Socket::accept(stream, &tls).await {
-        Ok(stream) => stream,
-        Err(error) => return Claim::of_failed_handshake(&error).await,
-    };
+    let mut stream = Socket::accept(stream, &tls).await.ok()?;
     let hello = handshake::accept(&mut stream).await.ok()?;
     let reason = "it has an empty data directory, and must join again".to_owned();
     let _ = handshake::answer(&mut stream, &Answer::Refused { reason }).await;

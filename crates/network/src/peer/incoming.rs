@@ -122,15 +122,7 @@ async fn greet(links: Links, stream: TcpStream, from: SocketAddr) {
         socket::set_options(&stream)?;
         let allows_plain = links.0.options.allows_plain(&stream);
         let allows_claim = links.0.options.allows_claim(&stream, from);
-        let accepted = Socket::accept(stream, &links.0.acceptor).await;
-        if let Err(error) = &accepted
-            && allows_claim
-            && !links.is_claimed()
-            && let Some(claim) = Claim::of_failed_handshake(error).await
-        {
-            let _ = links.0.claim.set(claim);
-        }
-        let mut stream = accepted?;
+        let mut stream = Socket::accept(stream, &links.0.acceptor).await?;
         let hello = handshake::accept(&mut stream).await?;
         let key = stream.peer_key();
         let mut answer = links.answer(&hello, key.as_deref(), allows_plain);

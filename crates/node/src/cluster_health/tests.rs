@@ -113,7 +113,7 @@ fn copy_that_does_not_fit_names_its_missing_bytes_instead_of_another_node() {
         0,
         &["2 of 3 replicas: the missing replicas catch up"],
     );
-    // Below format level 6, no copy is reported.
+    // The node has not reported a copy yet.
     node(&mut evidence, 3).degraded = Some(DegradedReason::DiskFull);
     expect(&evidence, HealthLevel::Degraded, 0, &["2 of 3 replicas: free disk space on n3"]);
     for (old_mib, advice) in [(119, "free that much space"), (120, "it deletes its old rows")] {

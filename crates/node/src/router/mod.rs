@@ -25,7 +25,7 @@ use flotilla_protocol::message::{Forward, PeerMessage, Stamp};
 use flotilla_protocol::recipient::{ClientState, Presence, Recipient};
 use flotilla_protocol::request::{Cause, Failure, FailureReason, Reply, Request};
 use flotilla_types::failure_detection::PAUSE_MIN;
-use flotilla_types::{Feature, GroupId, IdMap, Instant, NodeId, Outcome, Term, planted_bug};
+use flotilla_types::{GroupId, IdMap, Instant, NodeId, Outcome, Term, planted_bug};
 use handling::Handling;
 use inquiries::Inquiries;
 pub use merge::merge;

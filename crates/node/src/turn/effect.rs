@@ -151,7 +151,7 @@ pub struct LogRead {
 }
 
 impl LogJob {
-    /// Appends the batch in the newest format that is allowed.
+    /// Appends the batch in the newest format.
     ///
     /// # Errors
     /// As [`RaftLog::append`].

@@ -16,7 +16,6 @@ use flotilla_protocol::request::{Cause, Failure};
 use flotilla_types::Outcome;
 use std::time::Duration;
 
-/// Operators filter the lines of scripts by this name.
 /// Each command adds this to the space for a reply that needs no reservation.
 const SHORT_REPLY_BYTES: usize = 128;
 

@@ -4,10 +4,8 @@ use super::driver::{freeze_coordinator, quiet, run_for, start};
 use super::{leader, request, seconds};
 use flotilla_protocol::admin::{AdminAction, AdminRequest, RemovalMode};
 use flotilla_protocol::request::{Reply, Request};
-use flotilla_sim::injection::Ending;
 use flotilla_sim::verdict::{desired, views};
-use flotilla_sim::world::World;
-use flotilla_types::{GroupId, Outcome};
+use flotilla_types::GroupId;
 use std::assert_matches;
 
 const COORDINATOR: usize = 3;

@@ -1,7 +1,7 @@
 //! Calls and questions on their way between nodes. No executor runs here.
 
 use super::driver::{key_in, quiet, run_for, send, start};
-use super::{GROUP, leader, request, seconds};
+use super::{request, seconds};
 use bytes::Bytes;
 use flotilla_protocol::call::{Question, RoutedCall, Topic};
 use flotilla_protocol::request::{Reply, Request};

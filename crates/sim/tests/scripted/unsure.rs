@@ -6,7 +6,7 @@ use bytes::Bytes;
 use flotilla_node::Event;
 use flotilla_protocol::admin::{AdminAction, AdminReply, AdminRequest, AdminStatus, RemovalMode};
 use flotilla_protocol::message::{LogEnds, LogPosition, PeerMessage};
-use flotilla_protocol::request::{JoinRequest, Reply, Request};
+use flotilla_protocol::request::{Reply, Request};
 use flotilla_sim::injection::Ending;
 use flotilla_sim::machine::host::FlippedRow;
 use flotilla_sim::machine::network::HostNumber;

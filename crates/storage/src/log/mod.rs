@@ -287,8 +287,8 @@ impl<D: Disk> RaftLog<D> {
         }
     }
 
-    /// Continues in segment format 2. If the disk is too full for a new segment, the
-    /// current one is finished in its format.
+    /// Continues in segment format 2. If the disk is too full for a new segment, the current one is
+    /// finished in its format.
     pub fn enable_sector_checksums(&mut self) -> Result<(), LogError> {
         self.check_poison()?;
         if self.format == Format::Sectors {

@@ -1,7 +1,6 @@
 //! Tests links over loopback sockets, between nodes and with invalid clients.
 
 mod addresses;
-mod claims;
 mod memory;
 mod other_users;
 mod threads;
@@ -445,6 +444,20 @@ fn snapshot_transfer_may_take_long() {
         }
         b.send(&a, gone(1));
         assert_eq!(a.next().await, "from 2: gone 1");
+    });
+}
+
+#[test]
+fn previous_link_format_is_offered_only_at_the_previous_level() {
+    run(|| async {
+        let end = End::new(2);
+        for (number, level) in (1..).zip([1, 5, 6, 7]) {
+            end.links.set_format_level(level);
+            let earlier = Hello { formats: (5, 5), ..hello(&end, number) };
+            let mut stream = TcpStream::connect(&end.address.address).await.expect("it listens");
+            let answer = handshake::dial(&mut stream, &earlier).await.expect("an answer");
+            assert_eq!(answer == Answer::Accepted { format: 5 }, level == 6, "{level}: {answer:?}");
+        }
     });
 }
 
