@@ -235,6 +235,14 @@ fn escaped_nul_is_data() {
 }
 
 #[test]
+fn utf8_is_not_read_in_another_encoding() {
+    let mixed = b"key,value\na,Z\xc3\xbcrich\nb,Z\xfcrich";
+    assert_refused(mixed, "", "line 3 is not UTF-8");
+    assert_refused(mixed, "--encoding windows-1252", "line 2 looks like UTF-8");
+    assert_read("key,value\na,ü", "--encoding utf-8", &["a=ü"]);
+}
+
+#[test]
 fn error_has_the_line_and_the_cause() {
     for (text, expected) in [
         ("{'key':'a','value':'1'}\r\nx\n", "line 2: not a JSON object"),

@@ -22,6 +22,8 @@ pub(super) struct Text {
     follows_carriage_return: bool,
     is_at_line_start: bool,
     is_complete: bool,
+    /// Whether all text so far is ASCII.
+    is_ascii: bool,
 }
 
 impl Text {
@@ -39,6 +41,7 @@ impl Text {
             follows_carriage_return: false,
             is_at_line_start: true,
             is_complete: false,
+            is_ascii: true,
         };
         text.skip_while(|character| character == BYTE_ORDER_MARK)?;
         Ok(text)
@@ -148,6 +151,7 @@ impl Text {
         self.is_complete = bytes.len() < CHUNK_BYTES;
         let (text, fault) = decode_chunk(&mut self.decoder, &bytes, self.is_complete);
         self.window.push_str(&text);
+        self.refuse_utf8_in_other_encoding(&text)?;
         let Some(fault) = fault else { return Ok(()) };
         let example = if fault == Fault::Nul { "utf-16le" } else { "windows-1252" };
         bail!(
@@ -155,5 +159,28 @@ impl Text {
              in `--encoding {example}`",
             self.line_after(self.rest().len())
         )
+    }
+
+    /// An encoding of single bytes accepts any file. So the advice to name one would garble a file
+    /// in UTF-8 that has one bad line. `added` is the end of the window.
+    fn refuse_utf8_in_other_encoding(&mut self, added: &str) -> anyhow::Result<()> {
+        let encoding = self.decoder.encoding();
+        if !self.is_ascii || !encoding.is_single_byte() {
+            return Ok(());
+        }
+        let Some(start) = added.find(|character: char| !character.is_ascii()) else {
+            return Ok(());
+        };
+        self.is_ascii = false;
+        let line = added[start..].split(['\r', '\n']).next().unwrap_or_default();
+        if str::from_utf8(&encoding.encode(line).0).is_ok() {
+            bail!(
+                "line {} looks like UTF-8: remove --encoding, or convert the file with `iconv` if \
+                 it really is {}",
+                self.line_after(self.rest().len() - added.len() + start),
+                encoding.name()
+            );
+        }
+        Ok(())
     }
 }

@@ -7,7 +7,7 @@ use crate::turn::effect::Waiter;
 use crate::turn::{Context, FollowUp, Proposer, Turn};
 use flotilla_control::{ControlAnswer, ControlCommand, NodeState, Refusal};
 use flotilla_protocol::request::NodeProfile;
-use flotilla_protocol::request::{Failure, FailureReason, JoinRequest, Reply};
+use flotilla_protocol::request::{Failure, FailureReason, Formats, JoinRequest, Reply};
 use flotilla_types::{LogIndex, Term};
 
 /// The joins whose command is not committed yet.
@@ -77,6 +77,11 @@ pub(super) fn handle_join(
     cx: &Context,
     turn: &mut Turn,
 ) {
+    if cx.control.format_level < Formats::SUPPORTED.min {
+        // The profile would be refused for good, just before the level rises.
+        let detail = "the cluster is raising its format level: try again";
+        return turn.refuse(waiter.to, FailureReason::NoQuorum, detail);
+    }
     let is_secure = cx.control.members().all(|(_, record)| !record.profile.security.accepts_plain);
     if is_secure && join.profile.security.accepts_plain && !cx.control.nodes.contains_key(&join.id)
     {
@@ -127,4 +132,30 @@ pub(super) fn handle_join(
         None => ControlCommand::AddNode { node, profile, replaces },
     };
     turn.follow_ups.push(FollowUp::Propose { command, proposer: Proposer::Join(waiter) });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::{at, context};
+    use crate::turn::effect::ReplyTo;
+    use crate::turn::event::ReplyId;
+    use flotilla_types::NodeId;
+    use std::assert_matches;
+
+    #[test]
+    fn join_before_a_skip_of_levels_is_to_be_repeated() {
+        let mut cx = context();
+        cx.control.format_level = Formats::SUPPORTED.min - 1;
+        let mut turn = Turn::default();
+        let waiter = Waiter::new(ReplyTo::Local(ReplyId(1)), at(10).instant);
+        let profile = NodeProfile::new("new", "new:1", "new:2");
+        let join = JoinRequest { id: NodeId(9), profile, replace: false, token: None };
+        handle_join(waiter, join, &Reports::new(cx.now.instant), &cx, &mut turn);
+        assert!(turn.follow_ups.is_empty());
+        assert_matches!(
+            &turn.effects.replies[..],
+            [(_, Reply::Failed(Failure { reason: FailureReason::NoQuorum, .. }))]
+        );
+    }
 }
