@@ -86,6 +86,11 @@ impl TestCluster {
         output
     }
 
+    /// The fixtures with a split in progress copy rows slowly.
+    pub(crate) fn lift_rate_limit(&self) {
+        self.ask("POST /v1/cluster/rebalance?bytes_per_second=64MiB", "", b"");
+    }
+
     pub(crate) fn finish_upgrade(&self) {
         let finish = || self.request("POST /v1/cluster/upgrade", "", b"").status;
         self.wait_for("the end of the upgrade", || (finish() == 200).then_some(()));

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 /// From this format level on, a node notices that its files are a copy, such as an unpacked
 /// fixture. Its replicas then vote only after all others have answered.
-const LEVEL_OF_COPY_DETECTION: u32 = 3;
+pub(super) const LEVEL_OF_COPY_DETECTION: u32 = 3;
 /// With this many, the last run lasts minutes.
 const KILLS_MAX: usize = 24;
 
@@ -40,13 +40,14 @@ pub(super) fn start_without_first_node(cluster: &mut TestCluster) {
             succeeds(&format!("cluster recover --plan {id}"))
         });
     }
+    cluster.lift_rate_limit();
     cluster.add("n4");
     cluster.start_all(current_binary());
 }
 
 /// Kills the starting nodes after ever longer times, until they have had the time to serve. Every
-/// other time, one node survives. Returns the number of kills.
-pub(super) fn interrupt_start(cluster: &mut TestCluster, rng: &mut Rng) -> usize {
+/// other time, one node survives.
+pub(super) fn interrupt_start(cluster: &mut TestCluster, rng: &mut Rng) {
     let mut time = Duration::from_millis(10 + rng.below(5));
     for round in 0..KILLS_MAX {
         for node in 0..cluster.size() {
@@ -59,7 +60,7 @@ pub(super) fn interrupt_start(cluster: &mut TestCluster, rng: &mut Rng) -> usize
             send(cluster.spec(0).http, "GET /readyz", "", b"").filter(Response::is_success);
         if is_ready.is_some() && cluster.level() >= PREVIOUS_LEVEL {
             cluster.kill_all();
-            return round + 1;
+            return;
         }
         let survivor = (round % 2 == 1).then(|| rng.below(cluster.size() as u64) as usize);
         let victims = (0..cluster.size()).filter(|node| Some(*node) != survivor);

@@ -5,10 +5,12 @@ use super::{RELEASES, binary_of, commit_of, write_cluster};
 use crate::cluster::TestCluster;
 use crate::releases::cluster::items;
 use crate::releases::content::{Content, Preserved};
-use crate::releases::first_start::{interrupt_start, start_without_first_node};
+use crate::releases::first_start::{
+    LEVEL_OF_COPY_DETECTION, interrupt_start, start_without_first_node,
+};
 use crate::releases::stored_data::assert_opens_whole;
 use crate::releases::unfinished_work::ledger::{Clients, Ledger};
-use crate::releases::unfinished_work::{FIXTURES, assert_work_ends};
+use crate::releases::unfinished_work::{FIXTURES, Fixture, assert_work_ends};
 use crate::releases::{NEWEST_LEVEL, PREVIOUS_LEVEL, RELEASE_01, current_binary};
 use flotilla_local_cluster::polling::wait_blocking;
 use flotilla_types::Rng;
@@ -19,18 +21,26 @@ const SCRUB_TIME_MAX: Duration = Duration::from_mins(20);
 
 /// Lets `start` run the fixtures with unfinished work, and one of 0.1, which has no such work.
 fn assert_fixtures_open(case: &str, mut start: impl FnMut(&mut TestCluster)) {
+    assert_01_opens(case, &mut start);
+    for fixture in FIXTURES {
+        assert_opens(fixture, case, &mut start);
+    }
+}
+
+fn assert_01_opens(case: &str, start: impl FnOnce(&mut TestCluster)) {
     let mut cluster = TestCluster::unpack(RELEASE_01, "three-killed");
     start(&mut cluster);
     assert_opens_whole(&mut cluster);
     println!("{RELEASE_01}/three-killed {case}: whole");
-    for fixture in FIXTURES {
-        let mut cluster = fixture.unpack();
-        start(&mut cluster);
-        cluster.start_all(current_binary());
-        assert_work_ends(&cluster);
-        assert_opens_whole(&mut cluster);
-        println!("{}/{} {case}: whole", fixture.release, fixture.name);
-    }
+}
+
+fn assert_opens(fixture: Fixture, case: &str, start: impl FnOnce(&mut TestCluster)) {
+    let mut cluster = fixture.unpack();
+    start(&mut cluster);
+    cluster.start_all(current_binary());
+    assert_work_ends(&cluster);
+    assert_opens_whole(&mut cluster);
+    println!("{}/{} {case}: whole", fixture.release, fixture.name);
 }
 
 /// Its name makes it the first test, so that the others run while it waits.
@@ -65,15 +75,26 @@ fn fixtures_open_with_all_nodes() {
 
 #[test]
 #[ignore = "long"]
-fn fixtures_open_without_one_node() {
-    assert_fixtures_open("without n1", start_without_first_node);
+fn fixtures_of_early_levels_open_with_a_majority() {
+    assert_01_opens("without n1", start_without_first_node);
+    for fixture in FIXTURES.into_iter().filter(|fixture| fixture.level < LEVEL_OF_COPY_DETECTION) {
+        assert_opens(fixture, "without n1", start_without_first_node);
+    }
+}
+
+#[test]
+#[ignore = "long"]
+fn fixtures_of_later_levels_open_after_a_recovery() {
+    for fixture in FIXTURES.into_iter().filter(|fixture| fixture.level >= LEVEL_OF_COPY_DETECTION) {
+        assert_opens(fixture, "without n1", start_without_first_node);
+    }
 }
 
 #[test]
 #[ignore = "long"]
 fn fixtures_open_after_kills_during_the_first_start() {
     let mut rng = Rng::new(2);
-    assert_fixtures_open("after kills", |cluster| _ = interrupt_start(cluster, &mut rng));
+    assert_fixtures_open("after kills", |cluster| interrupt_start(cluster, &mut rng));
 }
 
 /// These files are not copies, so they need no recovery.

@@ -74,7 +74,7 @@ impl Fixture {
 
 /// Checks the writes of the clients, and waits for the end of both splits.
 pub(super) fn assert_work_ends(cluster: &TestCluster) {
-    cluster.ask("POST /v1/cluster/rebalance?bytes_per_second=64MiB", "", b"");
+    cluster.lift_rate_limit();
     Ledger::load(cluster).verify(cluster);
     cluster.wait_for("the end of the splits", || {
         let status = cluster.json("/v1/cluster");
