@@ -37,18 +37,25 @@ impl Processes {
         }
     }
 
+    /// All stop first. Otherwise a shell could see its child end, and run its next command.
     pub(super) fn kill(&self) {
-        self.signal_group(Signal::KILL);
-        let mut killed = Vec::new();
+        self.signal_all(Signal::STOP);
+        self.signal_all(Signal::KILL);
+    }
+
+    /// Also reaches the processes that start meanwhile.
+    fn signal_all(&self, signal: Signal) {
+        self.signal_group(signal);
+        let mut reached = Vec::new();
         for _ in 0..KILL_ROUNDS_MAX {
-            let before = killed.len();
+            let before = reached.len();
             for (process, _) in self.running() {
-                if !killed.contains(&process) {
-                    let _ = kill_process(process, Signal::KILL);
-                    killed.push(process);
+                if !reached.contains(&process) {
+                    let _ = kill_process(process, signal);
+                    reached.push(process);
                 }
             }
-            if killed.len() == before {
+            if reached.len() == before {
                 return;
             }
         }
