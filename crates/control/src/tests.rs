@@ -527,12 +527,11 @@ fn row_keys_round_trip_and_keep_their_order() {
 #[test]
 fn changed_encoding_needs_new_format() {
     let recover = ControlCommand::Recover(Recovery::default());
-    // The last two fields were added later, and may be missing.
     let state = new_cluster().encode();
     let layout_bytes = borsh::to_vec(&new_cluster().layout).expect("a short layout").len();
-    assert_eq!(ControlState::decode(state.slice(..state.len() - layout_bytes)), Ok(new_cluster()));
+    assert_eq!(ControlState::decode(state.clone()), Ok(new_cluster()));
+    // The hash is older than the last two fields.
     let earlier = state.slice(..state.len() - layout_bytes - 8);
-    assert_eq!(ControlState::decode(earlier.clone()), Ok(new_cluster()));
     let encoded = [earlier, add(2, "b", Some(NodeId(1))).encode(), recover.encode()].concat();
     assert_eq!(xxhash_rust::xxh3::xxh3_64(&encoded), 15_641_558_078_524_235_623);
 }

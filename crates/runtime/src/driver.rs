@@ -503,6 +503,7 @@ fn trace(notice: &Notice) {
     macro_rules! event {
         ($level:ident) => {
             tracing::event!(
+                target: "flotilla_node",
                 tracing::Level::$level,
                 shard = notice.group.map(tracing::field::display),
                 replica = notice.replica.map(tracing::field::display),

@@ -91,7 +91,8 @@ fn findings(rows: &Rows) -> Vec<String> {
 /// The check cannot count stored results, because they may be deleted at any time.
 fn is_counted(key: &[u8]) -> bool {
     key[0] != layout::TABLE_DATA
-        || key[layout::GENERATION_PREFIX_BYTES] != layout::RowKind::Idempotency as u8
+        || ![layout::RowKind::Idempotency as u8, layout::RowKind::Removals as u8]
+            .contains(&key[layout::GENERATION_PREFIX_BYTES])
 }
 
 #[test]

@@ -219,10 +219,14 @@ fn prepared_call_is_settled_by_the_end_of_its_transaction() {
 fn large_value_is_kept_only_if_the_write_has_removed_it() {
     let mut shard = Shard::new();
     let get = Operation::Get(key("a"));
-    shard.apply(Some(ticket(1, 1)), &run(vec![put("a", KEPT_BYTES_MAX + 1), get.clone()]));
+    let step = run(vec![put("a", KEPT_BYTES_MAX + 1), get.clone()]);
+    let earlier = in_format(2, &entry(Some(ticket(1, 1)), &step, shard.clock));
+    shard.apply_all(&[earlier], true);
     assert_eq!(shard.settle(ticket(1, 1)), Some(Settlement::AppliedWithoutReply));
-    let taken = shard.apply(Some(ticket(2, 2)), &run(vec![get, change("a", Change::Delete)]));
-    assert!(taken.value_bytes() > KEPT_BYTES_MAX && shard.result_of(ticket(2, 2)) == taken);
+    shard.apply(Some(ticket(2, 2)), &step);
+    assert_matches!(shard.result_of(ticket(2, 2)), Reply::Transaction(kept) if kept.lacks_values());
+    let taken = shard.apply(Some(ticket(3, 3)), &run(vec![get, change("a", Change::Delete)]));
+    assert!(taken.value_bytes() > KEPT_BYTES_MAX && shard.result_of(ticket(3, 3)) == taken);
 }
 
 #[test]

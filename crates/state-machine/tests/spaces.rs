@@ -196,9 +196,14 @@ fn counts_edits_and_pages_keep_their_encoding() {
 #[test]
 fn rows_keep_their_encoding_and_the_check_misses_none() {
     let mut shard = Shard::new();
-    shard.write(&Mutation::put(key(0), "v"));
+    let replay = |shard: &mut Shard, mutation: Mutation| {
+        let mut batch = MutationBatch::default();
+        assert!(batch.push(&mutation));
+        shard.apply_entry(in_format(1, &batch.finish(shard.clock)));
+    };
+    replay(&mut shard, Mutation::put(key(0), "v"));
     assert_eq!(shard.state().encode()[0], 3, "database 0 needs no new format");
-    shard.write(&store(key(3), HASH, &vec![7; CHUNK_BYTES], until(9)));
+    replay(&mut shard, store(key(3), HASH, &vec![7; CHUNK_BYTES], until(9)));
     assert!(shard.state().encode().starts_with(b"\x05\x01\x03\x01\0\0\0\0\0\0\0\x03"));
     let rows = shard.rows();
     let expected: [(&[u8], &[u8]); 4] = [

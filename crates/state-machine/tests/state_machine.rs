@@ -7,13 +7,16 @@ use bytes::Bytes;
 use flotilla_control::{ControlAnswer, ControlCommand, ControlState};
 use flotilla_protocol::request::{NodeProfile, Reply};
 use flotilla_protocol::transaction::{Part, ShardWrite};
+use flotilla_state_machine::apply::earlier::in_format;
 use flotilla_state_machine::read::key;
 use flotilla_state_machine::{
     Applier, ApplyError, ChunkError, DIGEST_EVERY, ENTRY_KEYS_MAX, GroupApplied, GroupApply,
     InstallError, MutationBatch, RETENTION_MS, ReplicaState, SnapshotReader, StateMachineFaults,
     StopReason,
 };
-use flotilla_storage::store::layout::{CHUNK_BYTES, INLINE_VALUE_BYTES_MAX, RowPrefix};
+use flotilla_storage::store::layout::{
+    CHUNK_BYTES, GENERATION_PREFIX_BYTES, INLINE_VALUE_BYTES_MAX, RowKind, RowPrefix,
+};
 use flotilla_storage::store::simulated::{InjectedFault, SimulatedView};
 use flotilla_storage::store::{
     EngineOptions, EngineStore, RecentStore, SimulatedStore, StateStore, StoreError, WriteBatch,
@@ -207,8 +210,13 @@ impl Model {
     }
 }
 
+/// Without the notes of recent removals.
 fn data_rows(store: &SimulatedStore) -> usize {
-    store.rows().iter().filter(|(key, _)| key[0] == 1).count()
+    store.rows().iter().filter(|(key, _)| key[0] == 1 && !is_removal(key)).count()
+}
+
+fn is_removal(row_key: &[u8]) -> bool {
+    row_key[0] == 1 && row_key[GENERATION_PREFIX_BYTES] == RowKind::Removals as u8
 }
 
 fn any_match() -> impl Strategy<Value = Option<Match>> {
@@ -547,6 +555,10 @@ fn damage_is_detected_and_stops_only_its_replica() {
             let (reopened, states) = Applier::open(store, NO_FAULTS).unwrap();
             assert!(states.is_empty());
             assert_eq!(reopened.damaged()[0].0, a);
+            continue;
+        }
+        if is_removal(&damaged) {
+            assert_eq!(Applier::open(store, NO_FAULTS).unwrap().0.damaged()[0].0, a);
             continue;
         }
         let number = damaged[damaged.len() - 1] - b'0';
@@ -974,7 +986,7 @@ fn destroyed_replica_leaves_no_rows() {
     let (mut applier, states) = Applier::open(applier.store().clone(), NO_FAULTS).unwrap();
     assert_eq!(states.keys().copied().collect::<Vec<_>>(), [b]);
     while applier.sweep(2).unwrap() {}
-    assert_eq!(applier.store().rows().len(), 2, "the state row and the key of the other replica");
+    assert_eq!(applier.store().rows().len(), 3, "the state, key and removals of the other replica");
 }
 
 #[test]
@@ -1039,8 +1051,7 @@ fn memberships_are_stored_with_their_entry() {
     assert_eq!(states[&a].membership, next);
 }
 
-/// If this fails after an intended change, raise the format and replace the fixture by the printed
-/// rows.
+/// Entries of the first format must always give these rows.
 #[test]
 fn stored_rows_match_fixture() {
     let a = replica(3, 1);
@@ -1053,7 +1064,8 @@ fn stored_rows_match_fixture() {
         })
         .collect();
     let mut today = fresh(SimulatedStore::new(), a);
-    apply_one(&mut today, a, &[put(1, 0, 1), put(2, 1, 3), entry(3, &[])]);
+    let entries = [put(1, 0, 1), put(2, 1, 3), entry(3, &[])];
+    apply_one(&mut today, a, &entries.map(|one| Entry { data: in_format(1, &one.data), ..one }));
     let written: String = today
         .store()
         .rows()

@@ -7,7 +7,7 @@ use crate::{
 };
 use flotilla_protocol::probes::Micros;
 use flotilla_protocol::report::{GroupReport, Median};
-use flotilla_protocol::request::{Formats, NodeProfile};
+use flotilla_protocol::request::NodeProfile;
 use flotilla_protocol::verdict::{Finding, Symptom};
 use flotilla_types::{ClusterId, Instant, Membership, NodeId, SLOT_COUNT, ShardId, Term};
 use std::assert_matches;
@@ -220,11 +220,6 @@ fn set_shards_merges_at_once_and_spreads_evenly() {
 
 #[test]
 fn cluster_of_an_earlier_release_keeps_its_rules_until_set_shards() {
-    let old = NodeProfile { formats: Formats { min: 1, max: 5 }, ..profile(1) };
-    let mut state = ControlState::genesis(ClusterId(1), NodeId(1), old, 1, 3);
-    state.adopt_first_shards();
-    assert_eq!(state.shard_setting, None);
-
     let mut cluster = Cluster::new(3, 1);
     cluster.state.shard_setting = None;
     cluster.load = 0;

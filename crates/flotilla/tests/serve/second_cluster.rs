@@ -20,7 +20,7 @@ fn unused_cluster_yields_at_each_start_until_its_node_joins() {
         assert_eq!(exit_code(&mut cluster.nodes.take_process(0).expect("a process")), Some(1));
     }
     let marker = std::fs::read_to_string(cluster.path("n1/flotilla-data")).expect("a file");
-    assert!(marker.contains("format 1"), "an open upgrade needs its way back: {marker}");
+    assert!(marker.contains("format 6"), "an open upgrade needs its way back: {marker}");
     let output = cluster.output(0);
     let (_, seed) = output.rsplit_once("--replace --join ").expect("a command");
     let (seed, _) = seed.split_once('`').expect("its end");

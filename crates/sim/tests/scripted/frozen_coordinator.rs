@@ -15,6 +15,7 @@ fn count_after_freeze(plant: Option<PlantedFault>) -> Bytes {
     let mut scenario = quiet(4, 2);
     // Otherwise the sessions would keep the votes too.
     scenario.node.session_sweep_interval = Duration::from_millis(100);
+    scenario.node.first_ticket = Some(1);
     scenario.node.fault = plant;
     let mut world = start(scenario);
     world.request_as_operator(AdminAction::Drain { node: "n4".into() });

@@ -44,10 +44,15 @@ fn run(seed: u64, rejoins_first: bool, plant: Option<PlantedFault>) -> Outcome {
     );
 
     let old = world.hosts[wiped].node_id().expect("it runs");
+    world.kill(wiped, true);
     if plant == Some(PlantedFault::ReseedUnderOldReplicaId) {
         world.hosts[wiped].kept_id = Some(old);
+        // Otherwise they would remember the end of its log, and reveal the loss.
+        for host in [leads, isolated] {
+            world.kill(host, false);
+            world.start(host);
+        }
     }
-    world.kill(wiped, true);
     world.empty_data_dir(wiped);
     world.schedule(
         Duration::from_millis(20),

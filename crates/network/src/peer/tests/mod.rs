@@ -485,7 +485,7 @@ fn handshake_checks_cluster_formats_and_node() {
             dial(&end, &Hello { node: end.node, ..usual.clone() }).await.1,
             Answer::Yourself
         );
-        assert_matches!(dial(&end, &usual).await.1, Answer::Accepted { format: 5 });
+        assert_matches!(dial(&end, &usual).await.1, Answer::Accepted { format: 6 });
         assert_eq!(end.links.refused(), 4);
     });
 }

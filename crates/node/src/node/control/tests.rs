@@ -5,7 +5,9 @@ use crate::fixtures::{SHARD, add_nodes, at, control, members};
 use crate::node::tests::start;
 use crate::{Event, Node};
 use flotilla_control::{ControlChange, ControlChanges, ControlCommand, ControlState};
+use flotilla_protocol::heartbeat::{Echo, Heartbeat};
 use flotilla_protocol::message::PeerMessage;
+use flotilla_protocol::probes::Micros;
 use flotilla_types::{Membership, NodeId};
 
 struct Test {
@@ -155,6 +157,9 @@ fn node_stores_a_new_counted_node_and_that_it_has_the_only_voter() {
 #[test]
 fn state_of_a_seed_does_not_make_a_silent_member_reachable() {
     let mut test = Test::new();
+    let echo = Some(Echo { sent_at: at(0).instant, held: Micros::default() });
+    test.receive(2, PeerMessage::Heartbeat(Heartbeat { echo, ..Heartbeat::default() }));
+    assert!(test.node.cx.is_reachable(NodeId(2)));
     test.set_rate();
     test.seconds = 5;
     // Otherwise, the jump in time would count as a pause of this node.
