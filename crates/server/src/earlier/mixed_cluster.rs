@@ -1,9 +1,8 @@
-//! Refuses to start a cluster of an old format level beside nodes of an earlier release.
+//! Finds the nodes of an earlier release, beside which a cluster of an old level must not start.
 //!
-//! This is a courtesy: the start would mark the directory, and the two releases would never get a
-//! link. So a silent member is no obstacle.
+//! The refusal is a courtesy: the start would mark the directory, and the two releases would never
+//! get a link. So a silent member is no obstacle.
 
-use crate::startup::ServerError;
 use flotilla_config::ServerConfig;
 use flotilla_control::NodeRecord;
 use flotilla_host::data_dir::DataDir;
@@ -21,13 +20,13 @@ pub(crate) fn skips_levels(identity: &Identity, data_dir: &DataDir) -> bool {
     control.map_or(data_dir.format(), |control| control.format_level) < Formats::SUPPORTED.min
 }
 
-/// Greets all other members. Changes no file.
-pub(crate) async fn check_members(
+/// The name of another member that runs an earlier release. Changes no file.
+pub(crate) async fn find_earlier_member(
     config: &ServerConfig,
     key: &NodeKey,
     identity: &Identity,
-) -> Result<(), ServerError> {
-    let Ok(Some(control)) = identity.last_control() else { return Ok(()) };
+) -> Option<String> {
+    let control = identity.last_control().ok()??;
     let options = LinkOptions {
         accepts_plain: config.accepts_plain_links,
         ..LinkOptions::new(identity.node, control.cluster, key.clone())
@@ -38,8 +37,5 @@ pub(crate) async fn check_members(
         peer::runs_earlier_release(&options, member, &address).await.then_some(name)
     };
     let others = control.members().filter(|(member, _)| *member != identity.node);
-    match join_all(others.map(name_if_earlier)).await.into_iter().flatten().next() {
-        Some(member) => Err(ServerError::MixedCluster { member }),
-        None => Ok(()),
-    }
+    join_all(others.map(name_if_earlier)).await.into_iter().flatten().next()
 }

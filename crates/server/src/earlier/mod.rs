@@ -13,5 +13,5 @@ mod store;
 
 pub use conversion::{Conversion, needs_conversion};
 pub use error::{ConvertError, REPAIR_ADVICE};
-pub(crate) use mixed_cluster::{check_members, skips_levels};
+pub(crate) use mixed_cluster::{find_earlier_member, skips_levels};
 pub use store::ConvertedStore;

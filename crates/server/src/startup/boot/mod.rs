@@ -61,7 +61,9 @@ pub(crate) async fn start_up(
         // A new key is not stored yet, because the start may still be refused.
         let key = NodeKey::load(&key_file, |_| Ok(()))?;
         if earlier::skips_levels(identity, data_dir) {
-            earlier::check_members(config, &key, identity).await?;
+            if let Some(member) = earlier::find_earlier_member(config, &key, identity).await {
+                return Err(ServerError::MixedCluster { member });
+            }
             lowest_mark = config.formats.max;
         }
         let seen = find_cluster(config, &key, seeds, identity).await;
