@@ -144,7 +144,6 @@ fn planted_bugs_are_found_and_ordinary_seeds_cover_everything() {
         // Sessions hide these two. The model of the coordinator finds them.
         PlantedFault::LatePrepare,
         PlantedFault::ResendPrepare,
-        PlantedFault::UnknownCommitRunAgain,
     ];
     let faults = PlantedFault::ALL.into_iter().filter(|one| !scripted.contains(one));
     let mut found = map_in_parallel(&Vec::from_iter(faults), find);

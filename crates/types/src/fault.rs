@@ -145,8 +145,6 @@ crate::listed_enum! {
         ErrorWithoutChecks,
         /// A commit has no check for a key that was read as absent.
         AbsentKeyNotChecked,
-        /// A call runs again after a commit with an unknown outcome.
-        UnknownCommitRunAgain,
         /// A page is used although its parent has another checksum.
         PageChecksumIgnored,
         /// A commit changes pages without writing their head.

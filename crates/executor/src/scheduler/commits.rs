@@ -337,13 +337,6 @@ impl Scheduler {
         for member in self.end_batch(batch) {
             let has_written = member.has_written();
             let mut call = member.call;
-            planted_bug!(self.host, UnknownCommitRunAgain, {
-                if failure.outcome == Outcome::Unknown {
-                    call.effect = RunEffect::Nothing;
-                    self.run_again(call);
-                    continue;
-                }
-            });
             match failure.outcome {
                 Outcome::Unknown if !has_written => {}
                 Outcome::NotApplied if may_pass_alone && !call.is_late(self.host.now()) => {

@@ -94,7 +94,7 @@ pub fn planted(fault: PlantedFault) -> (Family, &'static str) {
         ResultsNotCopied => (Family::Split, serializability::PROPERTY),
         ControlChangeSkipped => (Family::Members, control_copies::PROPERTY),
         ErrorWithoutChecks | HeadNotRewritten => (Family::Calls, calls::SCRIPTS),
-        AbsentKeyNotChecked | UnknownCommitRunAgain => (Family::Calls, serializability::PROPERTY),
+        AbsentKeyNotChecked => (Family::Calls, serializability::PROPERTY),
         PageChecksumIgnored | NoMarkerAfterExpiry | MarkerAfterRename | MarkerByMigration => {
             (Family::Calls, calls::PAGES)
         }
