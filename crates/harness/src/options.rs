@@ -13,6 +13,7 @@ use std::time::Duration;
 /// The names of `--binary` and `--previous` in reports.
 pub const FLOTILLA: &str = "Flotilla";
 pub const PREVIOUS: &str = "the previous release";
+const REDISEARCH_MODULE: &str = "target/redis-redisearch/usr/lib/redis/modules/redisearch.so";
 
 /// Tests and measures clusters of real processes. Each run reads only some of the options and has
 /// its own defaults.
@@ -102,6 +103,28 @@ pub struct Options {
     /// Leave out the comparison with Faiss (`vector-search`).
     #[arg(long)]
     pub no_faiss: bool,
+    /// The module of RediSearch 1.2 (`text-search`).
+    #[arg(long, value_name = "FILE", default_value = REDISEARCH_MODULE)]
+    pub redisearch: PathBuf,
+    /// RediSearch uses its threads, as by default. It then needs more CPU time, and can count a
+    /// document twice (`text-search`).
+    #[arg(long)]
+    pub redisearch_threads: bool,
+    /// Leave out the comparison with SQLite (`text-search`).
+    #[arg(long)]
+    pub no_sqlite: bool,
+    /// Search the paragraphs of this file instead of Debian's packages (`text-search`).
+    #[arg(long, value_name = "FILE")]
+    pub text: Option<PathBuf>,
+    /// Store each text this many times (`text-search`).
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..))]
+    pub copies: u8,
+    /// Search Flotilla over HTTP (`text-search`).
+    #[arg(long)]
+    pub http: bool,
+    /// Also search beside this many writes per second (`text-search`).
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
+    pub write_rate: Option<u32>,
     /// Length of each run on the empty cluster (`compare-lasting`, `indexed-writes`).
     #[arg(long, value_parser = parse_duration, default_value = "2s")]
     pub short_duration: Duration,
@@ -163,7 +186,7 @@ pub struct Options {
     /// Seed of everything random.
     #[arg(long, default_value_t = 1)]
     pub seed: u64,
-    /// Number of Debian packages used as real data. All by default.
+    /// Number of Debian packages used as real data, or of paragraphs of `--text`. All by default.
     #[arg(long)]
     pub packages: Option<usize>,
     /// Make syncs do nothing (`power`): the run must then fail.
@@ -179,7 +202,7 @@ pub struct Options {
     #[arg(long, value_parser = pairs::parse, value_delimiter = ',')]
     pub pairs: Vec<[Event; 2]>,
     /// The binary of the previous release, to upgrade (`pairs`, `growing-cluster`) or to measure
-    /// too (comparisons of speed, `cold`, `idle`, and runs with faults).
+    /// too (comparisons of speed, `cold`, `idle`, `tag-search`, and runs with faults).
     #[arg(long, value_name = "FILE")]
     pub previous: Option<PathBuf>,
     /// These nodes run `--previous`, such as n1,n3 (runs with sick or distant nodes).

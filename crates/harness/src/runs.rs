@@ -15,7 +15,9 @@ use crate::scenario::failover::{
 use crate::scenario::health::{
     catch_up, distance, healthy_nodes, lossy_leader, moved_workers, one_way, round_trips, sick_node,
 };
-use crate::scenario::limits::{backlogs, commands, linear, returning_node, searches, tag_search};
+use crate::scenario::limits::{
+    backlogs, commands, linear, returning_node, searches, tag_search, text_search,
+};
 use crate::scenario::{
     apps, bulk, cold, compare_etcd, compare_redis, compare_types, costs, dashboard, idle,
     large_set, many_keys, mass_expiry, pairs, pressure, redis_pressure, scan, search, size, starts,
@@ -376,6 +378,13 @@ pub const RUNS: &[Run] = &[
         about: "a search for ten of a million documents against JSON.MGET, in 256 MiB (root)",
         options: "--keys 1000000 --rounds 300 --duration 5s --settle-time-max 5m",
         kind: Custom(|context, report| Box::pin(tag_search::run(context, report))),
+    },
+    Run {
+        name: "text-search",
+        about: "CPU time of searches in real text against RediSearch and SQLite, in 256 MiB (root, \
+                apt, their programs)",
+        options: "--nodes 1 --shards 1 --rounds 5 --duration 40ms --settle-time-max 10m",
+        kind: Custom(|context, report| Box::pin(text_search::run(context, report))),
     },
     Run {
         name: "indexed-writes",

@@ -126,6 +126,26 @@ impl Servers {
         Servers::single(OtherStore::Kvrocks.program(), &[], &[], directory).await
     }
 
+    /// Redis with RediSearch 1.2. It stores nothing on disk.
+    pub async fn redisearch(context: &RunContext) -> anyhow::Result<Servers> {
+        let RunContext { directory, options, .. } = context;
+        let module = &options.redisearch;
+        let module = fs::canonicalize(module).with_context(|| {
+            format!("finding {} (see docs/internals/measuring.md)", module.display())
+        })?;
+        let settings = [("save", ""), ("enable-module-command", "local")];
+        let server =
+            Servers::single(OtherStore::Redis.program(), &settings, &[], directory).await?;
+        // By default, it cuts a search short after 500 ms, and a prefix after 200 words.
+        let path = module.to_string_lossy();
+        let mut load = vec!["MODULE", "LOAD", &path, "TIMEOUT", "60000", "MAXEXPANSIONS", "100000"];
+        if !options.redisearch_threads {
+            load.push("SAFEMODE");
+        }
+        RedisClient::new(server.addresses[0]).call(&load).await.context("loading RediSearch")?;
+        Ok(server)
+    }
+
     pub fn process_ids(&self) -> BTreeSet<u32> {
         self.members.iter().map(Child::id).collect()
     }

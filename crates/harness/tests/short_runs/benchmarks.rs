@@ -95,6 +95,15 @@ fn indexes_beside_kvrocks() {
 }
 
 #[test]
+#[ignore = "needs RediSearch, sqlite3, apt's long descriptions, root and a memory cgroup"]
+fn text_search() {
+    super::expect_no_faults_in_cgroups(
+        "text-search --packages 500 --rounds 1 --duration 0ms --http --write-rate 50 \
+         --redisearch ../../target/redis-redisearch/usr/lib/redis/modules/redisearch.so",
+    );
+}
+
+#[test]
 #[ignore = "long"]
 fn compare_builds() {
     let figures = figures(

@@ -9,6 +9,7 @@ pub mod returning_node;
 pub mod searches;
 pub mod tag_search;
 pub(super) mod template;
+pub mod text_search;
 
 use crate::options::Options;
 use crate::progress::log;
