@@ -274,7 +274,7 @@ fn tag_search() {
     let report = run_in_cgroups("tag-search --keys 2000 --shards 2 --rounds 20");
     let text = report.text();
     assert!(report.faults.is_empty(), "{text}");
-    for name in ["rows per search, 2000 documents", "after a restart: rows per search"] {
+    for name in ["2000 documents: rows per search", "after a restart: rows per search"] {
         let rows = report.json()["figures"][name].as_f64().expect("a figure");
         assert!((10.0..=100.0).contains(&rows), "a search reads other documents: {text}");
     }

@@ -1,8 +1,8 @@
 //! A search for a tag that ten documents have, among ever more documents on nodes with little
-//! memory. Its cost must not depend on the other documents, also directly after a restart.
+//! memory. Its cost must hardly depend on the other documents, also directly after a restart.
 
 use super::nodes::LimitedNodes;
-use crate::options::{Options, RunContext};
+use crate::options::{FLOTILLA, Options, RunContext};
 use crate::progress::log;
 use crate::redis_client::{RedisClient, last_text};
 use crate::report::{Report, Summary};
@@ -12,7 +12,6 @@ use crate::servers::{Servers, wait_idle};
 use anyhow::ensure;
 use flotilla_api::redis::Value;
 use flotilla_client::encode_command;
-use flotilla_local_cluster::cluster::Cluster;
 use std::net::SocketAddr;
 use std::time::Instant;
 
@@ -22,13 +21,30 @@ const FIRST_DIVISOR: u64 = 100;
 const OTHER_TAGS: u64 = 1_000;
 const SEARCH: [&str; 3] = ["FT.SEARCH", "docs", "@kind:{rare}"];
 const TIME_RATIO_MAX: f64 = 5.0;
-/// A node can count the rows of a search after its reply, so the mean is not exact.
-const ROWS_GROWTH_MAX: f64 = 1.1;
+/// A search visits each segment of the index. A shard has one for each [`SEGMENT_DOCUMENTS`], and
+/// smaller ones that have not merged yet, whose number grows with the logarithm.
+const ROWS_PER_SEGMENT: f64 = 4.0;
+const SEGMENT_DOCUMENTS: f64 = 32_768.0;
+/// Against another build.
+const SLOWDOWN_MAX: f64 = 3.0;
+const SLOWDOWN_MAX_AMONG_FEW: f64 = 1.5;
+const FEW_DOCUMENTS: u64 = 100_000;
 
 struct Documents<'a> {
     options: &'a Options,
     /// The numbers of those with the rare tag, in order.
     matches: Vec<u64>,
+}
+
+/// The searches among one number of documents.
+struct Stage {
+    name: String,
+    documents: u64,
+    shards: usize,
+    times: Times,
+    /// What all nodes need for one search.
+    rows: f64,
+    cpu_us: f64,
 }
 
 /// In microseconds.
@@ -44,10 +60,25 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
     ensure!(spacing > 0, "--keys must be at least {}", FIRST_DIVISOR * MATCHES);
     let documents = Documents { options, matches: (0..MATCHES).map(|n| n * spacing).collect() };
 
-    let mut nodes = LimitedNodes::start(context, context.redis_specs()?).await?;
-    let result = documents.measure_flotilla(&mut nodes, report).await;
-    report.case("results", result.map(|()| "all exact".to_owned()));
-    report.add_faults(nodes.cluster.stop());
+    let mut builds = Vec::new();
+    for (build, context) in context.builds()? {
+        let mut nodes = LimitedNodes::start(&context, context.redis_specs()?).await?;
+        let mut part = Report::default();
+        let result = documents.measure_flotilla(&mut nodes, &mut part).await;
+        let result = result.map(|stages| builds.push((build.clone(), stages)));
+        part.case("results", result.map(|()| "all exact".to_owned()));
+        part.add_faults(nodes.cluster.stop());
+        report.add_build(&build, part);
+    }
+    if let [(first, stages), others @ ..] = &builds[..]
+        && first == FLOTILLA
+    {
+        for (build, other_stages) in others {
+            for (stage, other) in stages.iter().zip(other_stages) {
+                report.add_part(&format!("{}, over {build}", stage.name), stage.compare(other));
+            }
+        }
+    }
     if has_kvrocks {
         let mut part = Report::default();
         let result = documents.measure_kvrocks(context, &mut part).await;
@@ -62,29 +93,22 @@ impl Documents<'_> {
         &self,
         nodes: &mut LimitedNodes,
         report: &mut Report,
-    ) -> anyhow::Result<()> {
+    ) -> anyhow::Result<Vec<Stage>> {
         let keys = self.options.keys;
         nodes.call("FT.CREATE docs ON JSON PREFIX 1 doc: SCHEMA $.kind AS kind TAG").await?;
         let mut loaded = 0;
-        let mut rows = Vec::new();
+        let mut stages = Vec::new();
         for size in [keys / FIRST_DIVISOR, keys / 10, keys] {
             log(format!("loading {size} documents"));
             let cluster = &nodes.cluster;
             load(&cluster.redis_addresses(), loaded..size, |number| self.set(number)).await?;
             loaded = size;
             indexer::catch_up(cluster, size, self.options.settle_time_max).await?;
-            if size == keys {
-                wait_idle(&cluster.process_ids().into_iter().collect()).await;
-            }
-            let (times, rows_read) = self.search_cluster(cluster).await?;
-            report.figure(format!("rows per search, {size} documents"), rows_read.round());
-            rows.push(rows_read);
-            if size == keys {
-                report.ratio("growth of the rows", rows_read / rows[0], ..=ROWS_GROWTH_MAX);
-                report.add_part("caught up", times.report());
-            }
+            wait_idle(&cluster.process_ids().into_iter().collect()).await;
+            stages.push(self.search_cluster(nodes, format!("{size} documents"), size).await?);
+            let stage = stages.last().expect("it was just added");
+            report.add_part(&stage.name, stage.report(&stages[0]));
         }
-        report.figure("shards", nodes.cluster.operator().view().await?.shards.len());
         report.figure("peak memory of a node, MiB", nodes.take_peak_mib().await?);
 
         log("restarting all nodes");
@@ -92,17 +116,16 @@ impl Documents<'_> {
         nodes.cluster.stop();
         nodes.cluster.launch_missing().await?;
         let backfills_before = indexer::backfilling_shards(&nodes.cluster).await?;
-        let (times, rows_read) = self.search_cluster(&nodes.cluster).await?;
+        let stage = self.search_cluster(nodes, "after a restart".to_owned(), keys).await?;
         let backfills = indexer::backfilling_shards(&nodes.cluster).await?.max(backfills_before);
-        let mut part = times.report();
-        part.figure("rows per search", rows_read.round());
-        part.ratio("growth of the rows", rows_read / rows[0], ..=ROWS_GROWTH_MAX);
+        let mut part = stage.report(&stages[0]);
         part.figure("backfilling shards", backfills);
         part.require(backfills == 0.0, "the restart began a backfill");
         part.figure("peak memory of a node, MiB", nodes.take_peak_mib().await?);
-        report.add_part("after a restart", part);
+        report.add_part(&stage.name, part);
+        stages.push(stage);
         indexer::catch_up(&nodes.cluster, keys, self.options.settle_time_max).await?;
-        Ok(())
+        Ok(stages)
     }
 
     async fn measure_kvrocks(
@@ -127,12 +150,26 @@ impl Documents<'_> {
         encode_command(&["JSON.SET", &format!("doc:{number}"), "$", &text])
     }
 
-    /// Also returns the rows that all nodes read for one search.
-    async fn search_cluster(&self, cluster: &Cluster) -> anyhow::Result<(Times, f64)> {
+    async fn search_cluster(
+        &self,
+        nodes: &LimitedNodes,
+        name: String,
+        documents: u64,
+    ) -> anyhow::Result<Stage> {
+        let cluster = &nodes.cluster;
         let before = indexer::rows_read(cluster).await?;
-        let times = self.alternate(cluster.redis_addresses()[0]).await?;
-        let rows = (indexer::rows_read(cluster).await? - before) / times.searches.len() as f64;
-        Ok((times, rows))
+        let times = self.alternate(nodes.address(0)).await?;
+        let searches = times.searches.len();
+        let rows = (indexer::rows_read(cluster).await? - before) / searches as f64;
+
+        let mut client = RedisClient::new(nodes.address(0));
+        let before = nodes.cpu_time();
+        for _ in 0..searches {
+            client.call(&SEARCH).await?;
+        }
+        let cpu_us = nodes.cpu_time().saturating_sub(before).as_secs_f64() * 1e6 / searches as f64;
+        let shards = cluster.operator().view().await?.shards.len();
+        Ok(Stage { name, documents, shards, times, rows, cpu_us })
     }
 
     /// Searches for the matches and reads them by key, in turns on one connection. Ends after
@@ -170,6 +207,31 @@ impl Documents<'_> {
 fn count_rare(reply: &Value) -> u64 {
     let Value::Array(values) = reply else { return 0 };
     values.iter().filter_map(last_text).filter(|text| text.contains("rare")).count() as u64
+}
+
+impl Stage {
+    fn report(&self, first: &Stage) -> Report {
+        let documents = self.documents as f64;
+        let segments = self.shards as f64 * documents.log2() + documents / SEGMENT_DOCUMENTS;
+        let rows_max = (first.rows + ROWS_PER_SEGMENT * segments).ceil();
+        let mut report = self.times.report();
+        report.figure("CPU per search, µs", self.cpu_us.round());
+        report.figure("shards", self.shards);
+        report.ratio("rows per search", self.rows, ..=rows_max);
+        report
+    }
+
+    /// With the same stage of another build.
+    fn compare(&self, other: &Stage) -> Report {
+        let median = |stage: &Stage| Summary::of(stage.times.searches.iter().copied()).median;
+        let is_few = self.documents <= FEW_DOCUMENTS;
+        let ratio_max = if is_few { SLOWDOWN_MAX_AMONG_FEW } else { SLOWDOWN_MAX };
+        let mut report = Report::default();
+        report.ratio("time", median(self) / median(other), ..=ratio_max);
+        report.ratio("CPU time", self.cpu_us / other.cpu_us, ..);
+        report.ratio("first search", self.times.searches[0] / other.times.searches[0], ..);
+        report
+    }
 }
 
 impl Times {
