@@ -1,8 +1,8 @@
 //! Checks the addresses in the settings, and finds the defaults of the others.
 
 use crate::{
-    ConfigError, HTTP_PORT, MASTER_NAME_DEFAULT, PEER_PORT, RedisConfig, SentinelConfig, Settings,
-    invalid,
+    CLOSED, ClientPort, ConfigError, HTTP_PORT, PEER_PORT, PortChoice, REDIS_PORT, Remembered,
+    SENTINEL_PORT, Settings, invalid,
 };
 use flotilla_api::secret;
 use flotilla_client::{Endpoint, look_up};
@@ -18,13 +18,20 @@ pub(super) struct Addresses {
     pub(super) advertised_http: Option<String>,
     pub(super) advertised_peer: Option<String>,
     pub(super) has_guessed_host: bool,
-    pub(super) redis: Option<RedisConfig>,
+    pub(super) redis: Option<ClientPort>,
+    pub(super) sentinel: Option<ClientPort>,
+    /// See [`Remembered`].
+    pub(super) route_to: Vec<SocketAddr>,
     pub(super) aliases: Aliases,
 }
 
 impl Addresses {
-    pub(super) fn check(settings: &Settings, join: &[Endpoint]) -> Result<Addresses, ConfigError> {
-        let routes = Routes::to(join);
+    pub(super) fn check(
+        settings: &Settings,
+        join: &[Endpoint],
+        remembered: &Remembered,
+    ) -> Result<Addresses, ConfigError> {
+        let routes = Routes { join, remembered: &remembered.route_to, targets: OnceCell::new() };
         let mut aliases = Aliases::new();
         let http = match &settings.http_addr {
             Some(text) => address("--http-addr", text, &mut aliases)?,
@@ -42,12 +49,26 @@ impl Addresses {
         let advertised_http = advertised("--advertise-http", given, "--http-addr", http, &hosts)?;
         let given = settings.advertise_peer.clone();
         let advertised_peer = advertised("--advertise-peer", given, "--peer-addr", peer, &hosts)?;
-        let mut redis = check_redis(settings, &[http, peer], &hosts, &mut aliases)?;
-        let sentinel =
-            check_sentinel(settings, redis.as_ref(), &[http, peer], &hosts, &mut aliases)?;
-        if let Some(redis) = &mut redis {
-            redis.sentinel = sentinel;
-        }
+
+        // The route would show an address that is private to a container.
+        let follows_http =
+            settings.resp_addr.is_none() && http.ip().is_unspecified() && hosts.given.is_none();
+        let host = advertised_http.as_deref().and_then(host_of);
+        let model = Model { address: http, advertised_host: host.filter(|_| follows_http) };
+        let redis = redis_settings(settings, remembered);
+        let redis = redis.check(settings, &model, &[http, peer], &hosts, &mut aliases)?;
+
+        let sentinel = sentinel_settings(settings, remembered);
+        let sentinel = match (&redis, sentinel.address) {
+            (Some(redis), _) => {
+                let address = redis.address;
+                let model = Model { address, advertised_host: redis.advertised_host() };
+                sentinel.check(settings, &model, &[http, peer, address], &hosts, &mut aliases)?
+            }
+            (None, None | Some(CLOSED)) => sentinel.check_closed()?,
+            (None, Some(text)) => return invalid(sentinel.flag, text, "--resp-addr too"),
+        };
+        let route_to = hosts.routes.targets.get().unwrap_or(&remembered.route_to).clone();
         let has_guessed_host = hosts.guessed.get().is_some();
         Ok(Addresses {
             http,
@@ -56,6 +77,8 @@ impl Addresses {
             advertised_peer,
             has_guessed_host,
             redis,
+            sentinel,
+            route_to,
             aliases,
         })
     }
@@ -78,70 +101,99 @@ impl Addresses {
     }
 }
 
-fn check_redis(
-    settings: &Settings,
-    taken: &[SocketAddr],
-    hosts: &Hosts,
-    aliases: &mut Aliases,
-) -> Result<Option<RedisConfig>, ConfigError> {
-    let given = settings.advertise_resp.clone();
-    let Some(text) = &settings.resp_addr else {
-        return match given {
-            Some(given) => invalid("--advertise-resp", given, "--resp-addr too"),
-            None => Ok(None),
-        };
-    };
-    let address = address("--resp-addr", text, aliases)?;
-    if address.port() != 0 && taken.contains(&address) {
-        let expected = "an address other than --http-addr and --peer-addr";
-        return invalid("--resp-addr", address, expected);
-    }
-    let advertised = advertised("--advertise-resp", given, "--resp-addr", address, hosts)?;
-    Ok(Some(RedisConfig {
-        address,
-        advertised,
-        requires_tls: !settings.allows_plain(address),
-        has_cluster_commands: settings.resp_cluster.unwrap_or(true),
-        has_strict_ping: settings.strict_ping.unwrap_or(false),
-        has_parallel_pipelines: settings.parallel_pipelines.unwrap_or(false),
-        sentinel: None,
-    }))
+/// The settings of the Redis port or of the Sentinel.
+struct PortSettings<'a> {
+    flag: &'static str,
+    address: Option<&'a str>,
+    advertise_flag: &'static str,
+    advertised: Option<&'a str>,
+    usual_port: u16,
+    kept_port: Option<u16>,
 }
 
-fn check_sentinel(
-    settings: &Settings,
-    redis: Option<&RedisConfig>,
-    taken: &[SocketAddr],
-    hosts: &Hosts,
-    aliases: &mut Aliases,
-) -> Result<Option<SentinelConfig>, ConfigError> {
-    let mut given = settings.advertise_sentinel.clone();
-    let master_name = settings.sentinel_master_name.as_deref();
-    let Some(text) = &settings.sentinel_addr else {
-        return match (given, master_name) {
-            (Some(given), _) => invalid("--advertise-sentinel", given, "--sentinel-addr too"),
-            (_, Some(name)) => invalid("--sentinel-master-name", name, "--sentinel-addr too"),
-            (None, None) => Ok(None),
+/// The listener whose host another one has by default.
+struct Model<'a> {
+    address: SocketAddr,
+    advertised_host: Option<&'a str>,
+}
+
+impl PortSettings<'_> {
+    /// `taken` has the addresses of the listeners that are checked already.
+    fn check(
+        &self,
+        settings: &Settings,
+        model: &Model,
+        taken: &[SocketAddr],
+        hosts: &Hosts,
+        aliases: &mut Aliases,
+    ) -> Result<Option<ClientPort>, ConfigError> {
+        // A port without TLS on a network is always an explicit choice.
+        let is_plain_network =
+            settings.allows_plain(model.address) && !model.address.ip().is_loopback();
+        let (address, choice) = match self.address {
+            Some(CLOSED) => return self.check_closed(),
+            None if is_plain_network => return self.check_closed(),
+            None => self.choose_beside(model, aliases),
+            Some(text) => (address(self.flag, text, aliases)?, PortChoice::Given),
         };
-    };
-    let Some(redis) = redis else { return invalid("--sentinel-addr", text, "--resp-addr too") };
-    let address = address("--sentinel-addr", text, aliases)?;
-    let has_port = address.port() != 0;
-    if has_port && (address == redis.address || taken.contains(&address)) {
-        let expected = "an address other than --http-addr, --peer-addr and --resp-addr";
-        return invalid("--sentinel-addr", address, expected);
+        let has_port = address.port() != 0;
+        if choice == PortChoice::Given && has_port && taken.contains(&address) {
+            return invalid(self.flag, address, "an address other than those of the other ports");
+        }
+        let mut given = self.advertised.map(str::to_owned);
+        if given.is_none() && has_port && address.ip() == model.address.ip() {
+            given = model.advertised_host.map(|host| format!("{host}:{}", address.port()));
+        }
+        Ok(Some(ClientPort {
+            address,
+            advertised: advertised(self.advertise_flag, given, self.flag, address, hosts)?,
+            requires_tls: !settings.allows_plain(address),
+            choice,
+        }))
     }
-    if given.is_none() && has_port && address.ip() == redis.address.ip() {
-        let parts = redis.advertised.as_ref().and_then(|address| address.rsplit_once(':'));
-        given = parts.map(|(host, _)| format!("{host}:{}", address.port()));
+
+    fn check_closed(&self) -> Result<Option<ClientPort>, ConfigError> {
+        match self.advertised {
+            Some(given) => invalid(self.advertise_flag, given, format!("{} too", self.flag)),
+            None => Ok(None),
+        }
     }
-    Ok(Some(SentinelConfig {
-        address,
-        advertised: advertised("--advertise-sentinel", given, "--sentinel-addr", address, hosts)?,
-        requires_tls: !settings.allows_plain(address),
-        master_name: master_name.unwrap_or(MASTER_NAME_DEFAULT).to_owned(),
-        lists_replicas: settings.sentinel_replicas.unwrap_or(true),
-    }))
+
+    fn choose_beside(&self, model: &Model, aliases: &mut Aliases) -> (SocketAddr, PortChoice) {
+        let mut address = model.address;
+        address.set_port(self.kept_port.unwrap_or(self.usual_port));
+        if let Some(other_hosts) = aliases.get(&model.address) {
+            aliases.insert(address, other_hosts.clone());
+        }
+        let is_fixed = self.kept_port.is_some() || self.advertised.is_some();
+        (address, if is_fixed { PortChoice::Kept } else { PortChoice::Usual })
+    }
+}
+
+fn redis_settings<'a>(settings: &'a Settings, remembered: &Remembered) -> PortSettings<'a> {
+    PortSettings {
+        flag: "--resp-addr",
+        address: settings.resp_addr.as_deref(),
+        advertise_flag: "--advertise-resp",
+        advertised: settings.advertise_resp.as_deref(),
+        usual_port: REDIS_PORT,
+        kept_port: remembered.resp_port,
+    }
+}
+
+fn sentinel_settings<'a>(settings: &'a Settings, remembered: &Remembered) -> PortSettings<'a> {
+    PortSettings {
+        flag: "--sentinel-addr",
+        address: settings.sentinel_addr.as_deref(),
+        advertise_flag: "--advertise-sentinel",
+        advertised: settings.advertise_sentinel.as_deref(),
+        usual_port: SENTINEL_PORT,
+        kept_port: remembered.sentinel_port,
+    }
+}
+
+pub(super) fn host_of(address: &str) -> Option<&str> {
+    address.rsplit_once(':').map(|(host, _)| host)
 }
 
 /// Chooses the host of a listener that has no advertised address of its own.
@@ -214,20 +266,20 @@ fn as_host(address: IpAddr) -> String {
 /// once, and only if a default depends on them.
 struct Routes<'a> {
     join: &'a [Endpoint],
-    sources: OnceCell<Vec<IpAddr>>,
+    /// The `targets` of an earlier start.
+    remembered: &'a [SocketAddr],
+    /// The addresses of the first member that has a route.
+    targets: OnceCell<Vec<SocketAddr>>,
 }
 
 impl Routes<'_> {
-    fn to(join: &[Endpoint]) -> Routes<'_> {
-        Routes { join, sources: OnceCell::new() }
-    }
-
     /// Where a node listens by default.
     fn default_host(&self) -> IpAddr {
         let usual = Ipv4Addr::LOCALHOST.into();
-        match self.sources().first() {
+        let sources = self.sources();
+        match sources.first() {
             // Commands look for a node on the usual loopback address.
-            Some(first) if first.is_loopback() && self.sources().contains(&usual) => usual,
+            Some(first) if first.is_loopback() && sources.contains(&usual) => usual,
             Some(first) => *first,
             None => usual,
         }
@@ -238,20 +290,21 @@ impl Routes<'_> {
         let is_bound = |ip: &IpAddr| ip.is_ipv4() || bound.is_ipv6();
         // Any address outside shows the default route.
         let outside = ([192, 0, 2, 1], 9).into();
-        self.sources().iter().copied().find(is_bound).or_else(|| source_address(outside))
+        self.sources().into_iter().find(is_bound).or_else(|| source_address(outside))
     }
 
-    fn sources(&self) -> &[IpAddr] {
-        self.sources.get_or_init(|| {
-            let mut all = self.join.iter().map(sources_to);
-            all.find(|sources| !sources.is_empty()).unwrap_or_default()
-        })
+    fn sources(&self) -> Vec<IpAddr> {
+        let targets = self.targets.get_or_init(|| {
+            let mut all = self.join.iter().map(routed_addresses);
+            all.find(|targets| !targets.is_empty()).unwrap_or_else(|| self.remembered.to_vec())
+        });
+        targets.iter().copied().filter_map(source_address).collect()
     }
 }
 
-fn sources_to(target: &Endpoint) -> Vec<IpAddr> {
+fn routed_addresses(target: &Endpoint) -> Vec<SocketAddr> {
     match look_up(target.authority()) {
-        Ok(addresses) => addresses.into_iter().filter_map(source_address).collect(),
+        Ok(all) => all.into_iter().filter(|address| source_address(*address).is_some()).collect(),
         Err(error) => {
             tracing::warn!("this node cannot choose its address by the route to --join: {error}");
             Vec::new()

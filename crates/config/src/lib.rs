@@ -1,5 +1,6 @@
 //! The settings of `flotilla serve`: [`Settings`] come from flags, environment variables and a
-//! file. [`Settings::check`] turns them into a [`ServerConfig`].
+//! file. [`Settings::check`] turns them into a [`ServerConfig`], with those that the node has
+//! [`Remembered`].
 //!
 //! `config/flotilla.toml` documents all settings. A test compares it with [`Settings`].
 #![allow(clippy::disallowed_methods, reason = "this crate uses clocks, files and threads")]
@@ -15,6 +16,7 @@ mod limits;
 mod limits_page;
 pub mod loopback;
 mod memory;
+mod remembered;
 mod settings;
 mod shared;
 
@@ -23,8 +25,9 @@ pub use cluster_secret::ClusterSecret;
 pub use first_users::FirstUsers;
 pub use limits::Limits;
 pub use memory::default_memory_bytes;
+pub use remembered::Remembered;
 pub use settings::{LogFormat, Scripts, Settings};
-pub use shared::{SHARED_SETTINGS, shared_flags};
+pub use shared::{SHARED_SETTINGS, named_values, shared_flags};
 
 use addresses::{Addresses, join_target};
 use file::read_token;
@@ -42,8 +45,12 @@ use std::time::Duration;
 const NAME_BYTES_MAX: usize = 63;
 pub const HTTP_PORT: u16 = 7070;
 const PEER_PORT: u16 = 7071;
+pub const REDIS_PORT: u16 = 6379;
+pub const SENTINEL_PORT: u16 = 26379;
+/// In place of the address of the Redis port or the Sentinel.
+const CLOSED: &str = "none";
 /// Shards of a new cluster.
-pub const SHARDS_DEFAULT: u32 = 6;
+pub const SHARDS_DEFAULT: u32 = 1;
 /// Replicas of each shard of a new cluster.
 pub const REPLICAS_DEFAULT: u32 = 3;
 /// The name for which Sentinel clients ask.
@@ -73,7 +80,14 @@ pub struct ServerConfig {
     pub advertise_peer: Option<String>,
     /// Whether neither a route nor a setting has decided the host of an advertised address.
     pub has_guessed_host: bool,
-    pub redis: Option<RedisConfig>,
+    pub redis: Option<ClientPort>,
+    /// Only with `redis`.
+    pub sentinel: Option<ClientPort>,
+    pub has_parallel_pipelines: bool,
+    /// For the next start. It includes the flags that override the settings of the cluster.
+    pub remembered: Remembered,
+    /// The flags of those listeners whose addresses come from an earlier start.
+    pub recalled: Vec<&'static str>,
     /// Includes the advertised names.
     pub host_names: Vec<String>,
     pub scripts: Scripts,
@@ -120,26 +134,41 @@ pub struct ServerConfig {
     pub limits: Limits,
 }
 
+/// The listener for Redis clients, or that of the Sentinel.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RedisConfig {
+pub struct ClientPort {
     pub address: SocketAddr,
     /// The default is the address of the listener.
     pub advertised: Option<String>,
     pub requires_tls: bool,
-    pub has_cluster_commands: bool,
-    pub has_strict_ping: bool,
-    pub has_parallel_pipelines: bool,
-    pub sentinel: Option<SentinelConfig>,
+    pub choice: PortChoice,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SentinelConfig {
-    pub address: SocketAddr,
-    /// The default is the address of the listener.
-    pub advertised: Option<String>,
-    pub requires_tls: bool,
-    pub master_name: String,
-    pub lists_replicas: bool,
+/// Where the number of a [`ClientPort`] comes from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PortChoice {
+    /// From its flag, at this start or an earlier one.
+    Given,
+    /// The node has chosen it at an earlier start, or an advertised address depends on it.
+    Kept,
+    /// The default, which may be in use.
+    Usual,
+    /// The default was in use.
+    Moved,
+}
+
+impl ClientPort {
+    /// Chooses the next number.
+    pub fn move_up(&mut self) {
+        let port = self.address.port() + 1;
+        self.address.set_port(port);
+        self.advertised = self.advertised_host().map(|host| format!("{host}:{port}"));
+        self.choice = PortChoice::Moved;
+    }
+
+    fn advertised_host(&self) -> Option<&str> {
+        self.advertised.as_deref().and_then(addresses::host_of)
+    }
 }
 
 /// Where the audit log goes.
@@ -167,6 +196,11 @@ pub enum ConfigError {
     Incomplete { given: &'static str, missing: &'static str },
     #[error("{name} is empty: give it a value, or remove it if this node should {risk}")]
     EmptyVariable { name: &'static str, risk: &'static str },
+    #[error(
+        "--insecure would give all rights to everyone who reaches {address}, which this node \
+         remembers from a start with credentials: to confirm that, add {setting} {address}"
+    )]
+    OpensRemembered { setting: &'static str, address: SocketAddr },
     #[error("invalid --join-token: {0}")]
     JoinToken(String),
     /// Unlike `Invalid`, it does not quote the value.
@@ -192,12 +226,36 @@ pub enum ConfigError {
 impl ServerConfig {
     /// Whether clients on other machines may connect without TLS.
     pub fn has_plain_network_listener(&self) -> bool {
-        let redis = self.redis.as_ref();
-        let sentinel = redis.and_then(|redis| redis.sentinel.as_ref());
         let mut listeners = vec![(self.http_addr, self.requires_tls)];
-        listeners.extend(redis.map(|redis| (redis.address, redis.requires_tls)));
-        listeners.extend(sentinel.map(|sentinel| (sentinel.address, sentinel.requires_tls)));
+        listeners.extend(self.client_ports().map(|port| (port.address, port.requires_tls)));
         listeners.iter().any(|(address, requires_tls)| !requires_tls && !address.ip().is_loopback())
+    }
+
+    pub fn client_ports(&self) -> impl Iterator<Item = &ClientPort> {
+        self.redis.iter().chain(&self.sentinel)
+    }
+
+    /// For a cluster whose nodes have no default ports for Redis clients.
+    pub fn close_default_ports(&mut self) {
+        let is_default = |port: &mut ClientPort| port.choice == PortChoice::Usual;
+        self.sentinel.take_if(is_default);
+        // A Sentinel that is given needs a Redis port.
+        if self.sentinel.is_none() {
+            self.redis.take_if(is_default);
+        }
+    }
+
+    /// `--insecure` must name each address that it opens to other machines for the first time.
+    fn check_recalled_stay_guarded(&self) -> Result<(), ConfigError> {
+        let mut listeners = vec![("--http-addr", self.http_addr), ("--peer-addr", self.peer_addr)];
+        listeners.extend(self.redis.as_ref().map(|port| ("--resp-addr", port.address)));
+        listeners.extend(self.sentinel.as_ref().map(|port| ("--sentinel-addr", port.address)));
+        for (setting, address) in listeners {
+            if self.recalled.contains(&setting) && !address.ip().is_loopback() {
+                return Err(ConfigError::OpensRemembered { setting, address });
+            }
+        }
+        Ok(())
     }
 
     /// Whether a node without a cluster and without `--join` may create one.
@@ -230,9 +288,17 @@ impl Settings {
         self.zone.take_if(|zone| zone.is_empty());
         let data_dir = self.data_dir_or_default();
         let has_data = DataDir::marker(&data_dir).exists();
+        let mut remembered =
+            if has_data { Remembered::recall(&data_dir, &self)? } else { Remembered::default() };
+        let recalled = remembered.listeners_missing_in(&self);
+        remembered.merge(&mut self);
         self.check_names()?;
         let join = self.join_targets()?;
-        let addresses = Addresses::check(&self, &join)?;
+        let addresses = Addresses::check(&self, &join, &remembered)?;
+        remembered.route_to.clone_from(&addresses.route_to);
+        let was_guarded = remembered.is_guarded;
+        remembered.is_guarded =
+            !self.insecure.unwrap_or(false) || self.require_credentials.unwrap_or(false);
         let (join_token, join_token_error) = self.read_join_token(has_data)?;
         let cluster_secret = self.cluster_secret.as_deref().map(ClusterSecret::read).transpose()?;
         let needs_token =
@@ -262,6 +328,10 @@ impl Settings {
             advertise_peer: addresses.advertised_peer,
             has_guessed_host: addresses.has_guessed_host,
             redis: addresses.redis,
+            sentinel: addresses.sentinel,
+            has_parallel_pipelines: self.parallel_pipelines.unwrap_or(false),
+            remembered,
+            recalled,
             scripts: self.scripts.unwrap_or_default(),
             join,
             first_node: self.first_node,
@@ -284,6 +354,9 @@ impl Settings {
             formats: Formats::SUPPORTED,
             certificate_lifetime: certificate_lifetime(lifetime)?,
         };
+        if was_guarded && !config.remembered.is_guarded {
+            config.check_recalled_stay_guarded()?;
+        }
         if config.join.is_empty() && !has_data {
             config.check_may_create()?;
         }

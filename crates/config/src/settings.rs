@@ -32,12 +32,14 @@ pub struct Settings {
     /// Address for traffic between nodes [default: port 7071 of the host of --http-addr].
     #[arg(long, value_name = "HOST:PORT", env = "FLOTILLA_PEER_ADDR")]
     pub peer_addr: Option<String>,
-    /// Address for Redis clients, such as 127.0.0.1:6380 [default: off].
-    #[arg(long, value_name = "HOST:PORT", env = "FLOTILLA_RESP_ADDR")]
+    /// Address for Redis clients, or none [default: port 6379 of the host of --http-addr, or the
+    /// next free one; none with --insecure on a network, and in a cluster that 0.7 or earlier
+    /// created].
+    #[arg(long, value_name = "HOST:PORT|none", env = "FLOTILLA_RESP_ADDR")]
     pub resp_addr: Option<String>,
-    /// Address where Redis Sentinel clients ask for a live node, such as 127.0.0.1:26379. Needs
-    /// --resp-addr [default: off].
-    #[arg(long, value_name = "HOST:PORT", env = "FLOTILLA_SENTINEL_ADDR")]
+    /// Address where Redis Sentinel clients ask for a live node, or none [default: port 26379 of
+    /// the host of --resp-addr, likewise].
+    #[arg(long, value_name = "HOST:PORT|none", env = "FLOTILLA_SENTINEL_ADDR")]
     pub sentinel_addr: Option<String>,
     /// Join an existing cluster through any of its nodes. Gives up after 60 s, except with
     /// --cluster-secret.
@@ -63,7 +65,7 @@ pub struct Settings {
     /// This node's share of replicas relative to other nodes [default: 100].
     #[arg(long, value_name = "NUMBER", env = "FLOTILLA_WEIGHT", help_heading = CLUSTER)]
     pub weight: Option<u32>,
-    /// Shards of a new cluster, and its minimum; later, use `cluster set-shards` [default: 6].
+    /// Shards of a new cluster, and its minimum; later, use `cluster set-shards` [default: 1].
     #[arg(long, env = "FLOTILLA_SHARDS", help_heading = CLUSTER)]
     pub shards: Option<u32>,
     /// Replicas of each shard of a new cluster; later, use `cluster set-replicas` [default: 3].
@@ -149,13 +151,14 @@ pub struct Settings {
     #[serde(deserialize_with = "list")]
     pub host_names: Option<Vec<String>>,
     /// Whether Redis clients may use CLUSTER. With false, programs that detect a cluster see a
-    /// single Redis server [default: true].
+    /// single Redis server [default: that of the cluster; false in a new one].
     #[arg(long, env = "FLOTILLA_RESP_CLUSTER", num_args = 0..=1, require_equals = true)]
     #[arg(default_missing_value = "true", value_parser = BoolishValueParser::new())]
     #[arg(help_heading = CLIENTS)]
     pub resp_cluster: Option<bool>,
     /// Let PING fail, and INFO and ROLE deny the role of master, while the node has reached no
-    /// leader for 5 s or a restore is in progress. For load balancers [default: false].
+    /// leader for 5 s or a restore is in progress. For load balancers [default: that of the
+    /// cluster; true in a new one].
     #[arg(long, env = "FLOTILLA_STRICT_PING", num_args = 0..=1, require_equals = true)]
     #[arg(default_missing_value = "true", value_parser = BoolishValueParser::new())]
     #[arg(help_heading = CLIENTS)]
@@ -166,11 +169,12 @@ pub struct Settings {
     #[arg(default_missing_value = "true", value_parser = BoolishValueParser::new())]
     #[arg(help_heading = CLIENTS)]
     pub parallel_pipelines: Option<bool>,
-    /// The master name that Sentinel clients ask for [default: mymaster].
+    /// The master name that Sentinel clients ask for [default: that of the cluster; mymaster in a
+    /// new one].
     #[arg(long, value_name = "NAME", env = "FLOTILLA_SENTINEL_MASTER_NAME", help_heading = CLIENTS)]
     pub sentinel_master_name: Option<String>,
     /// Whether the Sentinel lists the other nodes as replicas. Turn it off if a proxy hides the
-    /// addresses of its clients [default: true].
+    /// addresses of its clients [default: that of the cluster; true in a new one].
     #[arg(long, env = "FLOTILLA_SENTINEL_REPLICAS", num_args = 0..=1, require_equals = true)]
     #[arg(default_missing_value = "true", value_parser = BoolishValueParser::new())]
     #[arg(help_heading = CLIENTS)]

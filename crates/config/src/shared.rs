@@ -1,8 +1,10 @@
-//! The settings that are flags of each node, but that clients expect to be equal on all.
+//! The settings that clients expect to be equal on all nodes. Each is a flag of the node, and a
+//! cluster stores those of [`ClientSettings`] when it is created.
 
 use crate::{MASTER_NAME_DEFAULT, ServerConfig};
+use flotilla_control::ClientSettings;
 
-/// Each with its default.
+/// Each with its value on a node without the flag, in a cluster that stores no settings.
 pub const SHARED_SETTINGS: [(&str, &str); 10] = [
     ("insecure", "false"),
     ("require-credentials", "false"),
@@ -17,8 +19,30 @@ pub const SHARED_SETTINGS: [(&str, &str); 10] = [
 ];
 
 impl ServerConfig {
+    /// What a cluster stores if this node creates it.
+    pub fn client_settings_of_new_cluster(&self) -> ClientSettings {
+        let defaults = ClientSettings {
+            has_cluster_commands: false,
+            has_strict_ping: true,
+            ..defaults_of_earlier_clusters()
+        };
+        self.client_settings(Some(&defaults))
+    }
+
+    /// The settings of this node, in a cluster that has stored these.
+    pub fn client_settings(&self, stored: Option<&ClientSettings>) -> ClientSettings {
+        let cluster = stored.cloned().unwrap_or_else(defaults_of_earlier_clusters);
+        let own = &self.remembered;
+        ClientSettings {
+            has_cluster_commands: own.resp_cluster.unwrap_or(cluster.has_cluster_commands),
+            has_strict_ping: own.strict_ping.unwrap_or(cluster.has_strict_ping),
+            master_name: own.sentinel_master_name.clone().unwrap_or(cluster.master_name),
+            lists_replicas: own.sentinel_replicas.unwrap_or(cluster.lists_replicas),
+        }
+    }
+
     /// The values of those that have an effect on this node.
-    pub fn shared_settings(&self) -> Vec<(&'static str, String)> {
+    pub fn shared_settings(&self, clients: &ClientSettings) -> Vec<(&'static str, String)> {
         let mut settings = vec![
             ("insecure", self.is_insecure.to_string()),
             ("scripts", format!("{:?}", self.scripts).to_lowercase()),
@@ -28,27 +52,49 @@ impl ServerConfig {
         if !self.requires_tls {
             settings.push(("require-credentials", self.require_credentials.to_string()));
         }
-        if let Some(redis) = &self.redis {
-            settings.push(("resp-cluster", redis.has_cluster_commands.to_string()));
-            settings.push(("strict-ping", redis.has_strict_ping.to_string()));
-            settings.push(("parallel-pipelines", redis.has_parallel_pipelines.to_string()));
-            if let Some(sentinel) = &redis.sentinel {
-                settings.push(("sentinel-master-name", sentinel.master_name.clone()));
-                settings.push(("sentinel-replicas", sentinel.lists_replicas.to_string()));
-            }
+        let [cluster, ping, master_name, replicas] = named_values(clients);
+        if self.redis.is_some() {
+            let pipelines = ("parallel-pipelines", self.has_parallel_pipelines.to_string());
+            settings.extend([cluster, ping, pipelines]);
+        }
+        if self.sentinel.is_some() {
+            settings.extend([master_name, replicas]);
         }
         settings
     }
 }
 
-/// The flags for those settings that differ from their defaults.
-pub fn shared_flags(settings: Vec<(&str, String)>) -> Vec<String> {
+/// The clients of a cluster from before format level 7 rely on these.
+fn defaults_of_earlier_clusters() -> ClientSettings {
+    ClientSettings {
+        has_cluster_commands: true,
+        has_strict_ping: false,
+        master_name: MASTER_NAME_DEFAULT.to_owned(),
+        lists_replicas: true,
+    }
+}
+
+/// Under the names of their flags.
+pub fn named_values(settings: &ClientSettings) -> [(&'static str, String); 4] {
+    [
+        ("resp-cluster", settings.has_cluster_commands.to_string()),
+        ("strict-ping", settings.has_strict_ping.to_string()),
+        ("sentinel-master-name", settings.master_name.clone()),
+        ("sentinel-replicas", settings.lists_replicas.to_string()),
+    ]
+}
+
+/// The flags that give a new node these settings, in a cluster that has the `stored` ones.
+pub fn shared_flags(settings: &[(&str, String)], stored: &[(&str, String)]) -> Vec<String> {
+    let stored = stored.iter().map(|(name, value)| (*name, value.as_str()));
+    let without_flags = Vec::from_iter(stored.chain(SHARED_SETTINGS));
     let mut flags = Vec::new();
     for (name, value) in settings {
-        if SHARED_SETTINGS.contains(&(name, "false")) && value == "true" {
-            flags.push(format!("--{name}"));
-        } else if !SHARED_SETTINGS.contains(&(name, &value)) {
-            flags.push(format!("--{name}={value}"));
+        let default = without_flags.iter().find(|(other, _)| other == name);
+        match (default.map(|(_, default)| *default), value.as_str()) {
+            (Some(default), value) if default == value => {}
+            (Some("false"), "true") => flags.push(format!("--{name}")),
+            _ => flags.push(format!("--{name}={value}")),
         }
     }
     flags

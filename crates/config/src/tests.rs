@@ -34,10 +34,19 @@ fn sample_file_has_all_settings_with_defaults() {
     let sample = file::parse_settings(text).expect("valid settings");
     let defaults = settings(|s| {
         s.data_dir = Some("/var/lib/flotilla".into());
+        s.http_addr = Some(format!("127.0.0.1:{HTTP_PORT}"));
+        s.zone = Some("default".to_owned());
+        s.weight = Some(100);
         s.shards = Some(SHARDS_DEFAULT);
         s.replicas = Some(REPLICAS_DEFAULT);
     });
     assert_eq!(sample.check(), defaults.check());
+    let unset = Settings::default().check().expect("valid settings");
+    let sample = file::parse_settings(text).expect("valid settings").check().expect("valid");
+    assert_eq!(
+        (sample.http_addr, sample.zone, sample.weight),
+        (unset.http_addr, unset.zone, unset.weight)
+    );
 }
 
 #[test]
@@ -184,7 +193,7 @@ fn one_advertised_host_serves_all_ports_that_are_not_on_loopback() {
         assert_eq!(config.advertise_peer, Some(format!("{host}:{PEER_PORT}")));
         let redis = config.redis.expect("a listener");
         assert_eq!(redis.advertised.as_deref(), Some("proxy:4"));
-        assert_eq!(redis.sentinel.expect("a Sentinel").advertised, None);
+        assert_eq!(config.sentinel.expect("a Sentinel").advertised, None);
     }
     for given in ["db1:7070", "0.0.0.0", "::", "http://db1"] {
         let error = error(|s| s.advertise_host = Some(given.to_owned()));
@@ -194,9 +203,6 @@ fn one_advertised_host_serves_all_ports_that_are_not_on_loopback() {
 
 #[test]
 fn errors_name_the_setting() {
-    assert!(
-        error(|s| s.advertise_resp = Some("127.0.0.1:6380".to_owned())).contains("--resp-addr too")
-    );
     assert!(
         error(|s| s.name = Some("a b".to_owned()))
             .starts_with("invalid --name \"a b\": expected 1 to 63 letters")
@@ -223,9 +229,9 @@ fn errors_name_the_setting() {
 fn sentinel_needs_redis_and_its_own_address() {
     let check = |text: &str| file::parse_settings(text).expect("known settings").check();
     for (text, expected) in [
-        ("sentinel-addr = '127.0.0.1:1'", "--resp-addr too"),
-        ("advertise-sentinel = 'db1:1'", "--sentinel-addr too"),
-        ("sentinel-master-name = 'shop'", "--sentinel-addr too"),
+        ("resp-addr = 'none'\nsentinel-addr = '127.0.0.1:1'", "--resp-addr too"),
+        ("resp-addr = 'none'\nadvertise-resp = 'db1:1'", "--resp-addr too"),
+        ("sentinel-addr = 'none'\nadvertise-sentinel = 'db1:1'", "--sentinel-addr too"),
         ("sentinel-master-name = 'two words'", "letters, digits"),
         ("resp-addr = '127.0.0.1:1'\nsentinel-addr = '127.0.0.1:1'", "an address other than"),
     ] {
@@ -233,8 +239,32 @@ fn sentinel_needs_redis_and_its_own_address() {
         assert!(error.contains(expected), "{error}");
     }
     let text = "resp-addr = '0.0.0.0:1'\nadvertise-resp = 'db1:3'\nsentinel-addr = '0.0.0.0:2'";
-    let redis = check(text).expect("valid settings").redis.expect("a listener");
-    let sentinel = redis.sentinel.expect("a Sentinel");
+    let sentinel = check(text).expect("valid settings").sentinel.expect("a Sentinel");
     assert_eq!(sentinel.advertised.as_deref(), Some("db1:2"));
     assert!(sentinel.requires_tls);
+}
+
+#[test]
+fn default_ports_are_on_the_host_of_http_and_never_plain_on_a_network() {
+    let ports = |text: &str| {
+        let config = file::parse_settings(text).expect("known settings").check().expect(text);
+        let describe = |port: &ClientPort| {
+            let tls = if port.requires_tls { " tls" } else { "" };
+            format!("{}{tls}", port.advertised.clone().unwrap_or(port.address.to_string()))
+        };
+        Vec::from_iter(config.client_ports().map(describe)).join(", ")
+    };
+    for (text, expected) in [
+        ("", "127.0.0.1:6379, 127.0.0.1:26379"),
+        ("advertise-http = 'proxy:443'", "127.0.0.1:6379, 127.0.0.1:26379"),
+        ("http-addr = '192.0.2.1:1'", "192.0.2.1:6379 tls, 192.0.2.1:26379 tls"),
+        ("http-addr = '0.0.0.0:1'\nadvertise-http = 'db1:2'", "db1:6379 tls, db1:26379 tls"),
+        ("http-addr = '192.0.2.1:1'\nresp-addr = '127.0.0.1:2'", "127.0.0.1:2, 127.0.0.1:26379"),
+        ("http-addr = '192.0.2.1:1'\ninsecure = true", ""),
+        ("resp-addr = '192.0.2.1:1'\ninsecure = true", "192.0.2.1:1"),
+        ("resp-addr = 'none'", ""),
+        ("sentinel-addr = 'none'", "127.0.0.1:6379"),
+    ] {
+        assert_eq!(ports(text), expected, "{text}");
+    }
 }

@@ -69,7 +69,7 @@ impl Inventory {
         let unsure: Vec<ReplicaKey> = unsure.map(|replica| replica.key).collect();
         let complete = self.replicas.iter().filter(|replica| replica.is_complete);
         let complete: Vec<ReplicaKey> = complete.map(|replica| replica.key).collect();
-        if !complete.is_empty() || !self.control.join_limits.is_empty() {
+        if !complete.is_empty() || self.control.has_level_7_fields() {
             let parts = (self, unsure, self.control.all_additions(), complete);
             return encode_with_format(FORMAT_WITH_LEVEL_7, &parts);
         }

@@ -6,6 +6,7 @@
 
 mod archives;
 mod change;
+mod client_settings;
 mod command;
 mod compact;
 mod counted;
@@ -33,6 +34,7 @@ mod user;
 pub mod verdicts;
 
 pub use change::{ControlChange, ControlChanges};
+pub use client_settings::ClientSettings;
 pub use command::{ControlAnswer, ControlCommand, Refusal, WAS_REMOVED};
 pub use compact::ShardSetting;
 pub use group::{GroupRecord, GroupRecovery, PlacementStatus};

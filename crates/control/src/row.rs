@@ -2,6 +2,7 @@
 //! users. A command only writes the rows that it changes (docs/internals/formats.md,
 //! "Control commands and control rows").
 
+use crate::client_settings::ClientSettings;
 use crate::compact::ShardSetting;
 use crate::databases::DatabaseSettings;
 use crate::join_limit::JoinLimit;
@@ -42,6 +43,7 @@ pub(super) struct Additions {
     level_4: Level4,
     shard_setting: Option<ShardSetting>,
     join_limits: Vec<JoinLimit>,
+    client_settings: Option<ClientSettings>,
 }
 
 /// The fields of format level 3. Until one is set, the state keeps its earlier encoding.
@@ -117,6 +119,7 @@ impl ControlState {
             authorities: self.authorities.clone(),
             join_tokens: self.join_tokens.clone(),
             join_limits: self.join_limits.clone(),
+            client_settings: self.client_settings.clone(),
             layout: self.layout.clone(),
             verdicts: self.verdicts.clone(),
             leader_preference: self.leader_preference.clone(),
@@ -161,7 +164,7 @@ impl ControlState {
 
     /// Encodes the whole state, for other nodes and for the identity.
     pub fn encode(&self) -> Bytes {
-        if !self.join_limits.is_empty() {
+        if self.has_level_7_fields() {
             return encode_with_format(FORMAT_WITH_ADDITIONS, &(self, self.all_additions()));
         }
         if let Some(setting) = self.shard_setting {
@@ -205,19 +208,24 @@ impl ControlState {
         Ok(ControlState::with_extras(state, extras))
     }
 
+    pub(super) fn has_level_7_fields(&self) -> bool {
+        !self.join_limits.is_empty() || self.client_settings.is_some()
+    }
+
     pub(super) fn all_additions(&self) -> Additions {
         Additions {
             extras: self.extras().unwrap_or_default(),
             level_4: self.level_4().unwrap_or_default(),
             shard_setting: self.shard_setting,
             join_limits: self.join_limits.clone(),
+            client_settings: self.client_settings.clone(),
         }
     }
 
     pub(super) fn with_additions(self, additions: Additions) -> ControlState {
-        let Additions { extras, level_4, shard_setting, join_limits } = additions;
+        let Additions { extras, level_4, shard_setting, join_limits, client_settings } = additions;
         let state = self.with_extras(extras).with_level_4(level_4);
-        ControlState { shard_setting, join_limits, ..state }
+        ControlState { shard_setting, join_limits, client_settings, ..state }
     }
 
     pub(super) fn extras(&self) -> Option<Extras> {

@@ -8,6 +8,7 @@
 //! Nodes report their health, leaders and progress to the control leader (`protocol/report.rs`).
 //! These facts change too often to be replicated.
 
+use crate::client_settings::ClientSettings;
 use crate::command::{ControlAnswer, ControlCommand, Refusal};
 use crate::compact::ShardSetting;
 use crate::databases::DatabaseSettings;
@@ -90,6 +91,9 @@ pub struct ControlState {
     /// Of those `join_tokens` that admit a limited number of nodes.
     #[borsh(skip)]
     pub join_limits: Vec<JoinLimit>,
+    /// They never change. `None` in a cluster that was created below format level 7.
+    #[borsh(skip)]
+    pub client_settings: Option<ClientSettings>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
@@ -204,6 +208,7 @@ impl ControlState {
             databases: DatabaseSettings::default(),
             shard_setting: None,
             join_limits: Vec::new(),
+            client_settings: None,
             nodes: IdMap::from([(node, NodeRecord { epoch, profile, state: NodeState::Active })]),
             groups: (0..=shards).map(group).collect(),
             next_replica: u64::from(shards) + 2,

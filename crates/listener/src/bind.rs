@@ -16,6 +16,18 @@ pub struct BindError {
     setting: &'static str,
     address: SocketAddr,
     reason: String,
+    is_in_use: bool,
+}
+
+impl BindError {
+    /// The flag of the address.
+    pub fn setting(&self) -> &'static str {
+        self.setting
+    }
+
+    pub fn is_in_use(&self) -> bool {
+        self.is_in_use
+    }
 }
 
 /// Accepts connections on several addresses: `localhost` is often both `::1` and `127.0.0.1`.
@@ -85,7 +97,7 @@ pub fn listen(
             }
             _ => error.to_string(),
         };
-        BindError { setting, address, reason }
+        BindError { setting, address, reason, is_in_use: error.kind() == io::ErrorKind::AddrInUse }
     };
     let listener = peer::bind(address).map_err(refuse)?;
     let bound = listener.local_addr().map_err(refuse)?;

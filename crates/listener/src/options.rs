@@ -12,7 +12,7 @@ use flotilla_network::tls::Acceptor;
 use flotilla_node::MemoryBudget;
 use flotilla_protocol::access::TokenHash;
 use flotilla_types::VALUE_BYTES_DEFAULT_MAX;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 /// Clones share the audit log, the memory and the metrics. The status codes are those of HTTP.
@@ -36,9 +36,9 @@ pub struct ListenerOptions {
     pub requires_tls: bool,
     /// Whether any listener of the node accepts plain connections from other machines.
     pub has_plain_network_listener: bool,
-    /// These three are for the metrics that `flotilla doctor` reads.
-    pub shared_settings: Vec<(&'static str, String)>,
-    pub sentinel_address: Option<String>,
+    /// These two are for the metrics that `flotilla doctor` reads. The names and values of the
+    /// settings are set when the node knows its cluster.
+    pub reported_settings: Arc<OnceLock<Vec<(String, String)>>>,
     pub first_users: FirstUsers,
     pub audit: Option<AuditLog>,
     pub redis_metrics: Arc<PerThread<RedisMetrics>>,
@@ -77,8 +77,7 @@ impl Default for ListenerOptions {
             tls: None,
             requires_tls: false,
             has_plain_network_listener: false,
-            shared_settings: Vec::new(),
-            sentinel_address: None,
+            reported_settings: Arc::default(),
             first_users: FirstUsers::default(),
             audit: None,
             redis_metrics: Arc::default(),

@@ -9,6 +9,7 @@ pub mod follower;
 pub mod operator;
 pub mod polling;
 mod process;
+mod test_settings;
 
 pub use process::{
     NodeProcess, NodeSpec, StartError, flotilla_command, free_addresses, spawn_bound, wait_ready,

@@ -5,6 +5,7 @@
 //! nodes.
 
 use crate::polling::{poll, wait_blocking};
+use crate::test_settings::needs_test_flags;
 use anyhow::{Context, anyhow, bail, ensure};
 use flotilla_client::{Client, Endpoint};
 use flotilla_protocol::status::ClusterStatus;
@@ -40,6 +41,8 @@ pub struct NodeSpec {
     pub join: Vec<SocketAddr>,
     /// More flags of `serve`.
     pub flags: Vec<OsString>,
+    /// Whether the settings of `test_settings` replace the defaults.
+    pub has_test_settings: bool,
     /// A command that runs the binary, such as `ip netns exec NAME`.
     pub wrapper: Vec<OsString>,
     pub environment: Vec<(OsString, OsString)>,
@@ -81,6 +84,7 @@ impl NodeSpec {
             sentinel: None,
             join,
             flags: Vec::new(),
+            has_test_settings: true,
             wrapper: Vec::new(),
             environment: Vec::new(),
         }
@@ -105,6 +109,9 @@ impl NodeSpec {
                 self.join.iter().map(|address| format!("http://{address}")).collect();
             flag("--join", urls.join(","));
         }
+        if self.has_test_settings {
+            arguments.extend(self.test_flags());
+        }
         arguments.extend(self.flags.iter().cloned());
         arguments
     }
@@ -128,7 +135,9 @@ impl NodeSpec {
             .append(true)
             .open(&self.output)
             .with_context(|| format!("opening {}", self.output.display()))?;
-        let mut words = self.wrapper.iter().cloned().chain([binary.into()]).chain(self.arguments());
+        let has_test_settings = self.has_test_settings && needs_test_flags(binary);
+        let arguments = NodeSpec { has_test_settings, ..self.clone() }.arguments();
+        let mut words = self.wrapper.iter().cloned().chain([binary.into()]).chain(arguments);
         let program = words.next().context("no program")?;
         let mut command = Command::new(&program);
         command.args(words).stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output);

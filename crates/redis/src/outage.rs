@@ -15,8 +15,12 @@ impl Outage {
     /// accept them, and do not restart the node.
     fn error(self) -> &'static str {
         match self {
-            Outage::NoLeader => "MASTERDOWN this node reaches no leader (--strict-ping)",
-            Outage::Restore => "LOADING a restore is in progress (--strict-ping)",
+            Outage::NoLeader => {
+                "MASTERDOWN this node reaches no leader (--strict-ping=false answers PONG)"
+            }
+            Outage::Restore => {
+                "LOADING a restore is in progress (--strict-ping=false answers PONG)"
+            }
         }
     }
 

@@ -84,11 +84,14 @@ impl<'a> Session<'a> {
         self.has_ended
     }
 
-    /// The error for `CLUSTER`, if it is switched off. Some programs search for this text.
+    /// The error for `CLUSTER`, if it is switched off. Some programs search for its first part,
+    /// and others take the words "cluster mode" for a sign of a cluster.
     pub(crate) fn refusal_of_cluster(&self, words: &[Bytes]) -> Option<Value> {
+        const DISABLED: &str =
+            "This instance has cluster support disabled (--resp-cluster=true enables it)";
         let is_cluster = matches!(words, [name, _, ..] if name.eq_ignore_ascii_case(b"cluster"));
         let is_refused = is_cluster && !self.tools.has_cluster_commands();
-        is_refused.then(|| Value::error("This instance has cluster support disabled"))
+        is_refused.then(|| Value::error(DISABLED))
     }
 
     /// Appends the reply to a command of a pipeline.

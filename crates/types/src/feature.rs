@@ -15,6 +15,8 @@ pub enum Feature {
     WaitedDepartures,
     /// The last id of a single backup has the limits of databases.
     BackupLimits,
+    /// A new cluster stores its settings for Redis clients.
+    ClientSettings,
 }
 
 impl Feature {
@@ -26,7 +28,8 @@ impl Feature {
             | Feature::CountedJoinTokens
             | Feature::OrderedPipelines
             | Feature::WaitedDepartures
-            | Feature::BackupLimits => 7,
+            | Feature::BackupLimits
+            | Feature::ClientSettings => 7,
         }
     }
 

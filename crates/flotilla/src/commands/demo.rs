@@ -40,7 +40,7 @@ pub(crate) struct DemoArgs {
     /// Number of nodes.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=25))]
     nodes: u16,
-    /// Shards of a new cluster, and its minimum. 1 is usually the fastest [default: 6].
+    /// Shards of a new cluster, and its minimum [default: 1].
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=i64::from(SLOT_COUNT)))]
     shards: Option<u32>,
     /// Keep the data in this directory. By default, it is removed when the cluster stops.
@@ -227,6 +227,7 @@ impl Demo {
                 resp: Some(redis[index]),
                 sentinel: Some(sentinels[index]),
                 flags: flags.iter().map(Into::into).collect(),
+                has_test_settings: false,
                 ..NodeSpec::new(&format!("n{}", index + 1), dir, *http, *peer, join)
             };
             let process = spec.start(&binary)?;

@@ -37,7 +37,9 @@ pub(crate) enum Command {
     #[command(after_help = "Examples:
   flotilla serve --data-dir n1
   flotilla serve --data-dir n2 --join http://127.0.0.1:7070 \\
-    --http-addr 127.0.0.1:7072 --peer-addr 127.0.0.1:7073")]
+    --http-addr 127.0.0.1:7072 --peer-addr 127.0.0.1:7073
+
+A node remembers its addresses, its zone and weight, and its settings for Redis clients.")]
     Serve(Box<Settings>),
     /// Print the value of a key. Exits with 3 if the key does not exist.
     Get(get::GetArgs),

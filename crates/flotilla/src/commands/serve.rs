@@ -11,7 +11,10 @@ use super::environment::{unknown_variable, unknown_variables};
 use anyhow::Context;
 use clap::ArgMatches;
 use flotilla_api::printable;
-use flotilla_config::{ConfigError, LogFormat, Settings, default_memory_bytes};
+use flotilla_config::{
+    ClientPort, ConfigError, LogFormat, PortChoice, REDIS_PORT, SENTINEL_PORT, Settings,
+    default_memory_bytes,
+};
 use flotilla_host::{output, signals};
 use flotilla_node::boot::StartKind;
 use flotilla_server::ServerError;
@@ -108,27 +111,27 @@ fn announce(started: &Started) {
         StartKind::JoinedCluster => "has joined cluster",
         StartKind::Restarted => "has restarted with the data of cluster",
     };
-    let http = &started.advertised_http;
-    let peer = &started.advertised_peer;
     let data_dir = printable::message(&started.data_dir.to_string_lossy());
-    let scheme = if started.requires_tls { "https" } else { "http" };
     let mut lines = vec![
         format!("node {} {how} {}; its data is in {data_dir}", started.name, started.cluster),
-        format!("{scheme}://{http}  (other nodes reach it at {peer})"),
+        format!("other nodes reach it at {}", started.advertised_peer),
+        format!("its memory budget is {}", ByteSize(started.memory_bytes as u64)),
     ];
-    if let Some(address) = &started.advertised_resp {
-        lines.push(format!("Redis clients reach it at {address}"));
-    }
     if let Some(address) = &started.advertised_sentinel {
         lines.push(format!("its Sentinel is at {address}"));
     }
-    lines.push(format!("its memory budget is {}", ByteSize(started.memory_bytes as u64)));
+    for (port, usual) in [(&started.resp, REDIS_PORT), (&started.sentinel, SENTINEL_PORT)] {
+        if let Some(ClientPort { address, choice: PortChoice::Moved, .. }) = port {
+            let own = address.port();
+            lines.push(format!("port {usual} is in use, so this node takes {own}, and keeps it"));
+        }
+    }
     if let Some(FirstAccess { admin, .. }) = &started.first_access {
         lines.push(format!("admin token, shown only once: {}", admin.as_str()));
     }
-    if next_steps::is_single_container(started) {
-        lines.push(next_steps::first_connection(started));
-    } else if started.kind == StartKind::CreatedCluster && !started.has_cluster_secret {
+    lines.push(next_steps::first_connection(started));
+    let awaits_nodes = started.kind == StartKind::CreatedCluster && !started.has_cluster_secret;
+    if awaits_nodes && !next_steps::is_single_container(started) {
         lines.push(next_steps::next_node(started));
     }
     output::STDOUT.push(lines.join("\n") + "\n");

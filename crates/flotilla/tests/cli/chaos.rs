@@ -14,7 +14,10 @@ fn start(dir: &Path) -> (Child, SocketAddr) {
     std::fs::write(dir.join("addresses.json"), serde_json::to_vec(&pairs).expect("JSON"))
         .expect("written");
     let mut command = Command::new(binary());
-    command.args(["demo", "--chaos", "--duration", "5s", "--dir"]).arg(dir).stdout(Stdio::piped());
+    command
+        .args(["demo", "--shards=6", "--chaos", "--duration", "5s", "--dir"])
+        .arg(dir)
+        .stdout(Stdio::piped());
     (spawn_bound(&mut command).expect("the binary runs"), addresses[0])
 }
 

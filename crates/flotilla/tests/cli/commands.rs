@@ -19,7 +19,7 @@ impl Demo {
     fn start(nodes: usize) -> Demo {
         let mut command = Command::new(binary());
         command
-            .args(["demo", "--nodes", &nodes.to_string()])
+            .args(["demo", "--shards=6", "--nodes", &nodes.to_string()])
             .stdin(Stdio::null())
             .stdout(Stdio::piped());
         let mut process = spawn_bound(&mut command).expect("the binary runs");

@@ -44,7 +44,8 @@ fn token_of_the_first_start_admits_two_nodes() {
     let cluster = TestCluster::new(1);
     let spec = cluster.spec(0);
     let mut script = on_terminal(&format!(
-        "serve --require-credentials --data-dir data --http-addr {} --peer-addr {}",
+        "serve --require-credentials --data-dir data --http-addr {} --peer-addr {} \
+         --resp-addr none",
         spec.http, spec.peer
     ));
     script.arg("printed").current_dir(&cluster.dir).env("XDG_RUNTIME_DIR", cluster.dir.path());

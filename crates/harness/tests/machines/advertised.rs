@@ -12,9 +12,9 @@ fn node_guesses_its_host_but_a_member_does_not_move_to_a_guess() {
     machines.set_hosts("");
     let [first, second] = [0, 1].map(|machine| machines.networks.address(machine));
     let create = format!("env {IMAGE} {SERVE}");
-    machines.start(0, &create, &format!("Redis clients reach it at {first}:6380"));
+    machines.start(0, &create, &format!("redis://{first}:6380"));
     let join = format!("env {IMAGE} {SERVE} --join {first}:7070");
-    machines.start(1, &join, &format!("Redis clients reach it at {second}:6380"));
+    machines.start(1, &join, &format!("redis://{second}:6380"));
     machines.repeat(
         0,
         &format!("flotilla cluster nodes --endpoint {first}:7070"),

@@ -4,6 +4,7 @@
 
 mod advertised;
 mod advice;
+mod defaults;
 mod docker;
 mod hangup;
 mod kubernetes;
@@ -176,7 +177,7 @@ fn readme_commands(section: &str) -> Vec<String> {
 #[ignore = "needs root, iproute2, curl and redis-tools"]
 fn first_five_minutes_of_the_readme_work() {
     let mut machines = Machines::create(1);
-    machines.start(0, r#"env TMPDIR="$PWD" flotilla demo --shards 1"#, "Ctrl-C");
+    machines.start(0, r#"env TMPDIR="$PWD" flotilla demo"#, "Ctrl-C");
     for line in readme_commands("First five minutes") {
         let (command, comment) = line.split_once("  # ").unwrap_or((&line, ""));
         let (command, code) = match command.split_whitespace().take(2).collect::<Vec<_>>()[..] {
@@ -268,8 +269,8 @@ fn printed_command_starts_nodes_on_other_machines() {
     let mut machines = Machines::create(3);
     let first = machines.networks.address(0);
     let line = format!(
-        "flotilla serve --data-dir data --insecure --http-addr {first}:7070 --peer-addr \
-         {first}:7071"
+        "flotilla serve --data-dir data --insecure --shards 6 --http-addr {first}:7070 \
+         --peer-addr {first}:7071"
     );
     let printed = machines.start(0, &line, "--join");
     let next =

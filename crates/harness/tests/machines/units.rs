@@ -33,11 +33,10 @@ fn node_of_the_package_serves_redis_and_the_backup_unit_saves_it() {
     let mut machines = Machines::create(1);
     machines.set_hosts("");
     let settings = read(&Path::new(DEPLOY).join("debian/flotilla.toml"));
-    let settings = settings.replace("#resp-", "resp-").replace("#sentinel-", "sentinel-");
     fs::write(machines.folder.path().join("flotilla.toml"), settings).expect("written");
     machines.start(0, "flotilla serve --data-dir data --config ../flotilla.toml", "has created");
-    machines.repeat(0, "redis-cli -p 26379 sentinel get-master-addr-by-name mymaster", "6380");
-    machines.repeat(0, "redis-cli -u redis://127.0.0.1:6380 set k v", "OK");
+    machines.repeat(0, "redis-cli -p 26379 sentinel get-master-addr-by-name mymaster", "6379");
+    machines.repeat(0, "redis-cli -u redis://127.0.0.1:6379 set k v", "OK");
 
     let unit = read(&Path::new(DEPLOY).join(CONTINUOUS_BACKUP)).replace("/var/lib/", "");
     let value = |key| unit.lines().find_map(|line| line.strip_prefix(key)).expect("a line");

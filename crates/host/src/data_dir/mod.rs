@@ -4,6 +4,7 @@
 //! DIR/flotilla-data   one line with the format; written before all other files
 //! DIR/node-key        the private key by which other nodes know this one
 //! DIR/local-token     for commands on this machine, if the node has no runtime directory
+//! DIR/remembered.toml the addresses of the last start
 //! DIR/log/            the Raft log, with the node's identity; its LOCK excludes a second process
 //! DIR/store/          the state store
 //! DIR/superseded      the cluster has used another copy of the directory; the node does not start
@@ -190,6 +191,10 @@ impl DataDir {
 
     pub fn local_token_file(path: &Path) -> PathBuf {
         path.join("local-token")
+    }
+
+    pub fn remembered_file(path: &Path) -> PathBuf {
+        path.join("remembered.toml")
     }
 
     /// The format in the marker file; `None` if the file is damaged.

@@ -74,11 +74,8 @@ fn write_settings(exposition: &mut Exposition, server: &HttpServer) {
             Sample::gauge("flotilla_setting_info", "A setting that `flotilla doctor` checks.", 1);
         exposition.sample(&Sample { labels: &[("name", name), ("value", value)], ..sample });
     };
-    for (name, value) in &options.shared_settings {
+    for (name, value) in options.reported_settings.get().into_iter().flatten() {
         write(name, value);
-    }
-    if let Some(address) = &options.sentinel_address {
-        write("advertise-sentinel", address);
     }
     if server.backend.starting().is_none() && !options.first_users.is_empty() {
         for user in options.first_users.outdated(&server.backend.users()) {

@@ -14,12 +14,12 @@ pub(crate) use identity::created;
 pub use identity::{Identity, genesis, joined, new_identity};
 
 use crate::store_worker::StoredStates;
-use flotilla_control::{ControlState, User};
+use flotilla_control::{ClientSettings, ControlState, User};
 use flotilla_protocol::request::{JoinRequest, NodeProfile};
 use flotilla_state_machine::GENESIS_START;
 use flotilla_storage::log::{LogBatch, Recovered, RecoveredReplica};
 use flotilla_types::wire::DecodeError;
-use flotilla_types::{ClusterId, GroupId, IdSet, NodeId, ReplicaKey};
+use flotilla_types::{ClusterId, Feature, GroupId, IdSet, NodeId, ReplicaKey};
 use std::collections::BTreeMap;
 
 /// Settings of the process that starts.
@@ -115,6 +115,7 @@ pub enum BootError {
 pub struct Boot {
     options: BootOptions,
     first_users: BTreeMap<String, User>,
+    client_settings: Option<ClientSettings>,
     recovered: Recovered,
     store: Store,
     accepted: Option<ControlState>,
@@ -151,6 +152,7 @@ impl Boot {
         Boot {
             options,
             first_users: BTreeMap::new(),
+            client_settings: None,
             recovered,
             store: Store::Closed { exists: has_store },
             accepted: None,
@@ -162,6 +164,11 @@ impl Boot {
     /// If this start creates a cluster, the same write creates these users.
     pub fn with_first_users(self, first_users: BTreeMap<String, User>) -> Boot {
         Boot { first_users, ..self }
+    }
+
+    /// If this start creates a cluster, that stores these settings.
+    pub fn with_client_settings(self, settings: ClientSettings) -> Boot {
+        Boot { client_settings: Some(settings), ..self }
     }
 
     /// Returns the next step.
@@ -323,6 +330,9 @@ impl Boot {
                     ControlState::genesis(cluster, identity.node, profile, shards, replicas);
                 control.adopt_first_shards();
                 control.users.clone_from(&self.first_users);
+                if control.allows(Feature::ClientSettings) {
+                    control.client_settings.clone_from(&self.client_settings);
+                }
                 let (_, batch) = genesis(identity, control);
                 BootStep::WriteLog(batch)
             }

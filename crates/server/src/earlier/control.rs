@@ -138,6 +138,7 @@ fn decode_header(reader: &mut Reader) -> Result<ControlState, DecodeError> {
         named_archives: Vec::new(),
         shard_setting: None,
         join_limits: Vec::new(),
+        client_settings: None,
         cluster,
         shards_min: shards,
         layout: Layout::even(shards),

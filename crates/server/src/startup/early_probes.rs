@@ -40,7 +40,7 @@ async fn report_progress(settings: Settings) -> ! {
 
 /// `None` if it cannot listen. The start reports the reason later.
 async fn answer_probes(settings: Settings, progress: StartProgress) -> Option<()> {
-    let address: SocketAddr = match &settings.http_addr {
+    let address: SocketAddr = match settings.http_addr_or_remembered() {
         Some(text) => text.parse().ok()?,
         None => (Ipv4Addr::LOCALHOST, HTTP_PORT).into(),
     };

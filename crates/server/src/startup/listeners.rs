@@ -5,7 +5,8 @@
 //! it and starts its Redis server.
 
 use super::removal::ClientPorts;
-use super::sockets::RedisSocket;
+use super::sockets::RedisSockets;
+use flotilla_control::ClientSettings;
 use flotilla_gateway::Admission;
 use flotilla_host::async_thread::{AsyncThread, Spawner, spawn_in};
 use flotilla_host::progress::StartProgress;
@@ -43,6 +44,12 @@ pub(super) struct Listeners {
     sentinel: Option<Arc<SentinelShared>>,
     /// Keeps the Sentinel up to date.
     monitor: JoinSet<()>,
+}
+
+/// The Redis port and the Sentinel of a node, if it has them.
+pub(super) struct RedisService {
+    pub(super) sockets: RedisSockets,
+    pub(super) settings: ClientSettings,
 }
 
 /// The servers of one thread.
@@ -116,17 +123,14 @@ impl Listeners {
         self.spawn(accept, listener);
     }
 
+    /// Adds these names and values to the metrics.
+    pub(super) fn report_settings(&self, settings: Vec<(String, String)>) {
+        self.options.reported_settings.set(settings).expect("a node starts once");
+    }
+
     /// Returns when all threads pass requests to the node.
-    pub(super) async fn serve(
-        &mut self,
-        driver: &mut Driver,
-        redis: Option<RedisSocket>,
-        rng: &mut Rng,
-    ) {
-        let mut redis = match redis {
-            Some(socket) => self.accept_redis(socket, driver.runtime().handle().id(), rng),
-            None => Vec::new(),
-        };
+    pub(super) async fn serve(&mut self, driver: &mut Driver, redis: RedisService, rng: &mut Rng) {
+        let mut redis = self.accept_redis(redis, driver.runtime().handle().id(), rng);
         if let Some(sentinel) = self.sentinel.clone() {
             spawn_in(&mut self.monitor, sentinel.monitor(driver.runtime().handle().clone()));
         }
@@ -164,12 +168,13 @@ impl Listeners {
         self.accept_loops.is_empty()
     }
 
-    /// Returns one start for each thread that serves connections.
-    fn accept_redis(&mut self, socket: RedisSocket, id: NodeId, rng: &mut Rng) -> Vec<RedisStart> {
+    /// Returns one start for each thread that serves connections, or none without a Redis port.
+    fn accept_redis(&mut self, redis: RedisService, id: NodeId, rng: &mut Rng) -> Vec<RedisStart> {
+        let RedisService { sockets, settings } = redis;
+        let Some(socket) = sockets.data else { return Vec::new() };
         let options = ListenerOptions {
-            has_cluster_commands: socket.has_cluster_commands,
-            has_strict_ping: socket.has_strict_ping,
-            has_parallel_pipelines: socket.has_parallel_pipelines,
+            has_cluster_commands: settings.has_cluster_commands,
+            has_strict_ping: settings.has_strict_ping,
             ..self.options.with_tls_required(socket.requires_tls)
         };
         let mut accept = AcceptLoop::new(Arc::clone(&self.admission), &options);
@@ -182,7 +187,14 @@ impl Listeners {
         }
         self.client_ports.add(&mut accept);
         self.spawn(accept, socket.listener);
-        if let Some(socket) = socket.sentinel {
+        if let Some(socket) = sockets.sentinel {
+            let socket = SentinelSocket {
+                listener: socket.listener,
+                advertised: socket.advertised,
+                requires_tls: socket.requires_tls,
+                master_name: settings.master_name,
+                lists_replicas: settings.lists_replicas,
+            };
             self.accept_sentinel(socket, id, shared, &mut starts);
         }
         starts

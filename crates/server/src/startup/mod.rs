@@ -22,7 +22,7 @@ use boot::{OpenedNode, start_up};
 use error::failed_to;
 use first_access::FirstAccess;
 use flotilla_config::executor::executor_options;
-use flotilla_config::{ServerConfig, Settings, shared_flags};
+use flotilla_config::{ClientPort, ServerConfig, Settings, named_values, shared_flags};
 use flotilla_control::ControlState;
 use flotilla_gateway::{Admission, AdmissionLimits, UnreadReplies};
 use flotilla_host::async_thread::{block_on, local_runtime, spawn_in};
@@ -45,9 +45,9 @@ use flotilla_runtime::handle::NodeHandle;
 use flotilla_runtime::{Parts, Runtime};
 use flotilla_types::{ByteSize, ClusterId, NodeId, Pools, Rng};
 use futures_util::future::LocalBoxFuture;
-use listeners::Listeners;
+use listeners::{Listeners, RedisService};
 use local_access::LocalAccess;
-use sockets::{BoundAddresses, Sockets};
+use sockets::{BoundAddresses, RedisSockets, Sockets};
 use std::future::pending;
 use std::io::{self, IsTerminal};
 use std::net::SocketAddr;
@@ -67,9 +67,8 @@ pub struct Started {
     pub http: SocketAddr,
     /// The address of the listener for other nodes.
     pub peer: SocketAddr,
-    /// The addresses of `--resp-addr` and `--sentinel-addr`.
-    pub resp: Option<SocketAddr>,
-    pub sentinel: Option<SocketAddr>,
+    pub resp: Option<ClientPort>,
+    pub sentinel: Option<ClientPort>,
     /// The HTTP address that it advertises, HOST:PORT.
     pub advertised_http: String,
     /// The address for other nodes that it advertises, HOST:PORT.
@@ -82,8 +81,6 @@ pub struct Started {
     pub shared_flags: Vec<String>,
     /// Whether clients must use HTTPS.
     pub requires_tls: bool,
-    /// Whether Redis clients must use TLS.
-    pub resp_requires_tls: bool,
     pub requires_credentials: bool,
     pub data_dir: PathBuf,
     /// The memory budget.
@@ -102,6 +99,8 @@ struct Start {
     config: ServerConfig,
     bound: BoundAddresses,
     profile: NodeProfile,
+    /// See [`Started`]. Empty until the node knows its cluster.
+    shared_flags: Vec<String>,
     admission: Arc<Admission>,
     pools: Pools,
     unread: UnreadReplies,
@@ -144,12 +143,11 @@ async fn start_and_serve(
 ) -> Result<(), ServerError> {
     let sockets = Sockets::bind(&config)?;
     let mut start = Start::new(config, &sockets)?;
-    let mut listeners = start.create_listeners(&sockets)?;
+    let mut listeners = start.create_listeners()?;
 
     let start_lock = DataDir::lock_start(&start.config.data_dir)?;
     let mut data_dir = find_data_dir(&start.config)?;
     listeners.answer_probes(sockets.http, &start.progress);
-    let sentinel = sockets.redis.as_ref().and_then(|redis| redis.sentinel.as_ref());
     let opened = tokio::select! {
         () = &mut shutdown => return Ok(()),
         opened = start.open_data(&mut data_dir, &sockets.peer) => opened?,
@@ -159,10 +157,12 @@ async fn start_and_serve(
         access.fall_back_to(&data_dir);
     }
 
-    let started = start.describe(&opened.data, sentinel.map(|socket| socket.advertised.clone()));
+    let redis = start.prepare_redis(sockets.redis, &opened.data, &listeners)?;
+    let started = start.describe(&opened.data, redis.sockets.advertised_sentinel());
     let key = opened.key.clone();
     let mut driver = start.start_node(opened, &data_dir, &listeners)?;
-    listeners.serve(&mut driver, sockets.redis, &mut start.rng).await;
+    start.remember_settings();
+    listeners.serve(&mut driver, redis, &mut start.rng).await;
     let runtime = driver.runtime();
     let https_works = start.wait_for_https(runtime.handle());
     let mut tasks = start.spawn_tasks(&runtime, sockets.peer, key, data_dir.clone());
@@ -248,6 +248,7 @@ impl Start {
         Ok(Start {
             bound: sockets.bound,
             profile: sockets.profile(&config),
+            shared_flags: Vec::new(),
             admission: Admission::new(AdmissionLimits {
                 requests_max: limits.requests_max,
                 pools: pools.clone(),
@@ -263,14 +264,12 @@ impl Start {
         })
     }
 
-    fn create_listeners(&self, sockets: &Sockets) -> Result<Listeners, ServerError> {
+    fn create_listeners(&self) -> Result<Listeners, ServerError> {
         let config = &self.config;
         let audit = AuditLog::start(config.audit_log.clone())
             .inspect_err(|error| tracing::error!("there is no audit log: {error}"));
-        let sentinel = sockets.redis.as_ref().and_then(|redis| redis.sentinel.as_ref());
         let options = ListenerOptions {
-            shared_settings: config.shared_settings(),
-            sentinel_address: sentinel.map(|socket| socket.advertised.clone()),
+            has_parallel_pipelines: config.has_parallel_pipelines,
             first_users: config.first_users.clone(),
             host_names: config.host_names.clone(),
             require_credentials: config.require_credentials,
@@ -316,23 +315,54 @@ impl Start {
         Ok(opened)
     }
 
+    /// Decides the ports and settings for Redis clients, which depend on the cluster.
+    fn prepare_redis(
+        &mut self,
+        mut sockets: RedisSockets,
+        data: &NodeData,
+        listeners: &Listeners,
+    ) -> Result<RedisService, ServerError> {
+        let control = data.identity.last_control().ok().flatten();
+        let stored = control.and_then(|control| control.client_settings);
+        if stored.is_none() {
+            self.config.close_default_ports();
+        }
+        sockets.bind_defaults(&mut self.config)?;
+        self.profile.resp = sockets.advertised_data();
+
+        let settings = self.config.client_settings(stored.as_ref());
+        let shared = self.config.shared_settings(&settings);
+        let stored = Vec::from_iter(stored.iter().flat_map(named_values));
+        self.shared_flags = shared_flags(&shared, &stored);
+        let sentinel = sockets.advertised_sentinel().map(|address| ("advertise-sentinel", address));
+        let own = shared.into_iter().chain(sentinel).map(|(name, value)| (name.to_owned(), value));
+        let stored = stored.into_iter().map(|(name, value)| (format!("stored-{name}"), value));
+        listeners.report_settings(own.chain(stored).collect());
+        Ok(RedisService { sockets, settings })
+    }
+
+    /// Only a start that succeeds counts. A full disk must not keep the node from serving.
+    fn remember_settings(&self) {
+        if let Err(error) = self.config.remembered.write(&self.config.data_dir) {
+            tracing::warn!("the next start needs the same flags: cannot store them: {error}");
+        }
+    }
+
     fn describe(&self, data: &NodeData, advertised_sentinel: Option<String>) -> Started {
-        let redis = self.config.redis.as_ref();
         Started {
             name: data.identity.name.clone(),
             node: data.identity.node,
             cluster: data.identity.cluster.expect("a node that starts has a cluster"),
             http: self.bound.http,
             peer: self.bound.peer,
-            resp: redis.map(|redis| redis.address),
-            sentinel: redis.and_then(|redis| Some(redis.sentinel.as_ref()?.address)),
+            resp: self.config.redis.clone(),
+            sentinel: self.config.sentinel.clone(),
             advertised_http: self.profile.http.clone(),
             advertised_peer: self.profile.peer.clone(),
             advertised_resp: self.profile.resp.clone(),
             advertised_sentinel,
-            shared_flags: shared_flags(self.config.shared_settings()),
+            shared_flags: self.shared_flags.clone(),
             requires_tls: self.config.requires_tls,
-            resp_requires_tls: redis.is_some_and(|redis| redis.requires_tls),
             requires_credentials: self.config.require_credentials,
             data_dir: self.config.data_dir.clone(),
             memory_bytes: self.config.limits.memory.total_bytes,

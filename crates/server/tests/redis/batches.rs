@@ -38,7 +38,7 @@ fn parallel_gets_have_the_replies_of_single_ones_and_few_reads() {
     on_one_thread(async |directory| {
         let (server, address) = start_with(directory.path(), |config| {
             config.shards = Some(2);
-            config.redis.as_mut().expect("a listener").has_parallel_pipelines = true;
+            config.has_parallel_pipelines = true;
         })
         .await;
         let mut client = Client::open(address).await;

@@ -40,11 +40,11 @@ async fn expect_outage(client: &mut Client, error: &str) {
 }
 
 /// Returns a node whose only peer has stopped, and two of its subscribers.
-async fn lose_majority(directory: &Path, strict_ping: Option<bool>) -> (Server, [Client; 2]) {
+async fn lose_majority(directory: &Path, strict_ping: bool) -> (Server, [Client; 2]) {
     let (first, _) = start_node(&directory.join("1"), |_| ()).await;
     let (second, mut client) = start_node(&directory.join("2"), |settings| {
         settings.join = Some(first.url());
-        settings.strict_ping = strict_ping;
+        settings.strict_ping = Some(strict_ping);
     })
     .await;
     expect_healthy(&mut client).await;
@@ -59,8 +59,8 @@ async fn lose_majority(directory: &Path, strict_ping: Option<bool>) -> (Server, 
 #[test]
 fn only_strict_checks_fail_without_a_leader_and_never_for_subscribers() {
     on_one_thread(async |directory| {
-        let (lenient, _) = lose_majority(&directory.path().join("lenient"), None).await;
-        let (strict, mut subscribers) = lose_majority(directory.path(), Some(true)).await;
+        let (lenient, _) = lose_majority(&directory.path().join("lenient"), false).await;
+        let (strict, mut subscribers) = lose_majority(directory.path(), true).await;
         expect_outage(&mut connect(&strict).await, "-MASTERDOWN ").await;
         subscribers[0].expect("PING -> *2 $4 pong").await;
         subscribers[1].expect("PING -> +PONG").await;
@@ -83,7 +83,7 @@ fn restore_shows_in_info_and_fails_strict_checks_also_without_replicas() {
         let (strict, mut forwarding) = start_node(&directory.path().join("2"), join).await;
         let (lenient, mut liveness) = start_node(&directory.path().join("3"), |settings| {
             join(settings);
-            settings.strict_ping = None;
+            settings.strict_ping = Some(false);
         })
         .await;
         // The first of several blocks closes the shards.

@@ -10,6 +10,7 @@ mod calls;
 mod confined_messages;
 mod confinement;
 mod databases;
+mod defaults;
 mod documents;
 mod events;
 mod figures;

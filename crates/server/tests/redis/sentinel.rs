@@ -79,9 +79,8 @@ fn sentinel_answers_the_handshakes_and_questions_of_clients() {
 fn secure_sentinel_needs_tls_but_no_token() {
     on_one_thread(async |directory| {
         let mut config = sentinel_config(directory.path(), None);
-        let redis = config.redis.as_mut().expect("it is on");
-        redis.requires_tls = true;
-        redis.sentinel.as_mut().expect("it is on").requires_tls = true;
+        config.redis.as_mut().expect("it is on").requires_tls = true;
+        config.sentinel.as_mut().expect("it is on").requires_tls = true;
         // Two connections without credentials may stay when another one arrives.
         config.limits.http_connections_max = 8;
         let server = start(config).await.expect("a start");

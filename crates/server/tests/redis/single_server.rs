@@ -1,16 +1,20 @@
 //! What programs and monitoring expect of a single Redis server.
 
 use super::{Client, start_with};
-use crate::servers::on_one_thread;
+use crate::servers::{config, on_one_thread, start};
 
 #[test]
-fn cluster_commands_can_be_switched_off() {
-    const DISABLED: &str = "-ERR This instance has cluster support disabled";
+fn new_cluster_refuses_cluster_commands_and_names_the_flag() {
+    const DISABLED: &str =
+        "-ERR This instance has cluster support disabled (--resp-cluster=true enables it)";
     on_one_thread(async |directory| {
-        let (server, address) = start_with(directory.path(), |config| {
-            config.redis.as_mut().expect("it is on").has_cluster_commands = false;
-        })
-        .await;
+        let config = config(directory.path(), |settings| {
+            settings.resp_addr = Some("127.0.0.1:0".to_owned());
+            settings.resp_cluster = None;
+        });
+        let server = start(config).await.expect("a start");
+        let address = server.started.advertised_resp.as_ref().expect("a listener");
+        let address = address.parse().expect("an address");
         let mut client = Client::open(address).await;
         for rest in ["INFO", "slots", "SHARDS", "NODES", "HELP", "KEYSLOT a", "MYSHARDID"] {
             assert_eq!(client.ask(&format!("Cluster {rest}")).await, DISABLED);

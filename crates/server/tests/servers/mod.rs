@@ -28,6 +28,11 @@ pub(crate) fn config(data_dir: &Path, change: impl FnOnce(&mut Settings)) -> Ser
         data_dir: Some(data_dir.to_owned()),
         http_addr: address(),
         peer_addr: address(),
+        // No test opens a default port.
+        resp_addr: Some("none".to_owned()),
+        sentinel_addr: Some("none".to_owned()),
+        resp_cluster: Some(true),
+        strict_ping: Some(false),
         shards: Some(4),
         threads: Some(threads()),
         ..Settings::default()

@@ -58,8 +58,9 @@ const CAUSES: [Check; 8] = [
     ("disk latency", disk_latency),
     ("disk space", disk_space),
 ];
-const OTHERS: [Check; 12] = [
+const OTHERS: [Check; 13] = [
     ("layout", |facts| (Vec::new(), Some(layout::summary(&facts.status)))),
+    ("defaults", |facts| (Vec::new(), settings::earlier_defaults(facts))),
     ("leaders", |facts| (Vec::new(), prefer_leaders::summary(&facts.status))),
     ("round trips", |facts| (Vec::new(), slow_nodes::longest_round_trip(&facts.status))),
     ("sentinels", sentinels),

@@ -6,6 +6,7 @@ use super::findings::Finding;
 use crate::commands::serve::next_steps::sudo;
 use flotilla_api::printable::shell_word;
 use flotilla_config::{SHARED_SETTINGS, shared_flags};
+use flotilla_types::Feature;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddrV4;
 
@@ -21,6 +22,12 @@ impl NodeFacts {
 
     fn setting(&self, name: &str) -> Option<&str> {
         self.values_of(name).next()
+    }
+
+    /// The settings that a node takes when it joins. A cluster from 0.7 has none.
+    fn stored_settings(&self) -> Vec<(&'static str, String)> {
+        let stored = |name| Some((name, shell_word(self.setting(&format!("stored-{name}"))?)));
+        SHARED_SETTINGS.iter().filter_map(|(name, _)| stored(*name)).collect()
     }
 }
 
@@ -39,6 +46,36 @@ pub(super) fn sentinels(facts: &Facts) -> Vec<String> {
     let describe =
         |(name, node): (&str, &NodeFacts)| Some(format!("{name} at {}", node.setting(SENTINEL)?));
     facts.responses().filter_map(describe).collect()
+}
+
+/// How a cluster from 0.7 gets the defaults of a new one. Keeping its own is no fault.
+pub(super) fn earlier_defaults(facts: &Facts) -> Option<String> {
+    if !Feature::ClientSettings.is_allowed_at(facts.status.format_level) {
+        return None;
+    }
+    // A node reports no setting while it starts.
+    let started = facts.responses().filter(|(_, node)| node.setting("scripts").is_some());
+    let nodes = Vec::from_iter(started.map(|(_, node)| node));
+    if !nodes.first()?.stored_settings().is_empty() {
+        return None;
+    }
+    let lack = |name: &str| nodes.iter().all(|node| node.setting(name).is_none());
+    let differ = |name: &str, new: &str| nodes.iter().any(|node| node.setting(name) != Some(new));
+    let flags = [
+        (lack("resp-cluster"), "--resp-addr HOST:6379"),
+        (lack(SENTINEL), "--sentinel-addr HOST:26379"),
+        (differ("strict-ping", "true"), "--strict-ping"),
+        (differ("resp-cluster", "false"), "--resp-cluster=false"),
+    ];
+    let flags = Vec::from_iter(flags.iter().filter(|(is_due, _)| *is_due).map(|(_, flag)| *flag));
+    if flags.is_empty() {
+        return None;
+    }
+    Some(format!(
+        "the cluster keeps those of 0.7; for those of a new one, see \
+         docs/operations/upgrade.md, and restart each node once with `{}`",
+        flags.join(" ")
+    ))
 }
 
 fn difference(setting: &str, facts: &Facts) -> Option<Finding> {
@@ -176,11 +213,18 @@ pub(super) fn replacement(name: &str, facts: &Facts) -> Option<String> {
         }
     }
     let has_sentinel = sentinel.is_some();
+    let stored = model.stored_settings();
+    // In such a cluster, the node would open the ports that it did not have.
+    if !stored.is_empty() && lost.resp.is_none() {
+        add("resp-addr", "none");
+    } else if !stored.is_empty() && !has_sentinel && model.setting(SENTINEL).is_none() {
+        add("sentinel-addr", "none");
+    }
     add("join", seed);
     let names = SHARED_SETTINGS.iter().map(|(name, _)| *name);
     let names = names.filter(|name| has_sentinel || !name.starts_with("sentinel"));
     let values = names.filter_map(|name| Some((name, shell_word(usual_value(name, facts)?))));
-    words.extend(shared_flags(values.collect()));
+    words.extend(shared_flags(&Vec::from_iter(values), &stored));
     let command = words.join(" ") + " --replace";
     let steps = if lost.plain_links {
         format!("run `{command}`")

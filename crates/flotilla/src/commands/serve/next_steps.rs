@@ -1,6 +1,7 @@
 //! The commands that a node prints for its operator. They work as printed.
 
 use flotilla_api::printable::{self, shell_word};
+use flotilla_config::PortChoice;
 use flotilla_config::loopback::is_loopback;
 use flotilla_local_cluster::free_addresses;
 use flotilla_server::{ServerError, Started};
@@ -24,20 +25,23 @@ pub(super) fn is_single_container(started: &Started) -> bool {
         && is_loopback(&started.advertised_peer)
 }
 
-/// The URLs for a browser and for a Redis client.
+/// The URLs for a Redis client and for a browser.
 pub(super) fn first_connection(started: &Started) -> String {
     let mut lines = Vec::new();
-    if started.requires_credentials {
+    if started.requires_credentials && is_single_container(started) {
         let advice = "On this machine or in this container, `flotilla user create` prints a TOKEN.";
         lines.push(advice.to_owned());
     }
+    if let Some((port, address)) = started.resp.as_ref().zip(started.advertised_resp.as_ref()) {
+        let secure = if port.requires_tls { "s" } else { "" };
+        let needs_token = started.requires_credentials || port.requires_tls;
+        let password = if needs_token { "default:TOKEN@" } else { "" };
+        lines.push(format!("Redis URL: redis{secure}://{password}{address}"));
+    } else {
+        lines.push("it has no Redis port: --resp-addr HOST:PORT opens one".to_owned());
+    }
     let secure = if started.requires_tls { "s" } else { "" };
     lines.push(format!("Dashboard: http{secure}://{}", started.advertised_http));
-    if let Some(address) = &started.advertised_resp {
-        let secure = if started.resp_requires_tls { "s" } else { "" };
-        let password = if started.requires_credentials { "default:TOKEN@" } else { "" };
-        lines.push(format!("Redis URL: redis{secure}://{password}{address}"));
-    }
     lines.join("\n")
 }
 
@@ -88,8 +92,15 @@ fn listener_flags(started: &Started) -> Vec<String> {
     if started.requires_tls && (started.http.port(), started.peer.port()) == (7070, 7071) {
         listeners.clear();
     }
-    listeners.extend(started.resp.map(|address| ("resp", address)));
-    listeners.extend(started.sentinel.map(|address| ("sentinel", address)));
+    let mut closed = None;
+    for (name, port) in [("resp", &started.resp), ("sentinel", &started.sentinel)] {
+        match port {
+            Some(port) if port.choice == PortChoice::Given => listeners.push((name, port.address)),
+            // The next node chooses its own.
+            Some(_) => {}
+            None => closed = closed.or(Some(name)),
+        }
+    }
     let first = started.http.port().checked_add(2).filter(|port| *port < u16::MAX - 4);
     let free = if is_local {
         free_addresses(listeners.len(), first).unwrap_or_default()
@@ -104,6 +115,12 @@ fn listener_flags(started: &Started) -> Vec<String> {
             None => format!("{any}:{}", own.port()),
         };
         flags.push(format!("--{name}-addr {}", shell_word(&address)));
+    }
+    let has_default_ports = started.requires_tls || started.http.ip().is_loopback();
+    if let Some(name) = closed
+        && has_default_ports
+    {
+        flags.push(format!("--{name}-addr none"));
     }
     flags
 }

@@ -8,6 +8,7 @@ mod archives;
 mod cheap_writes;
 mod confined_subscribers;
 mod conversion;
+mod defaults;
 mod mixed_cluster;
 mod queue_client;
 mod recording;

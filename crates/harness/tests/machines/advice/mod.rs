@@ -28,8 +28,7 @@ impl Site {
     fn start(flags: &str) -> Site {
         let mut machines = Machines::create(3);
         let address = machines.networks.address(0).to_string();
-        // The tests cover both values of that flag.
-        let first = readme_commands("Three machines")[0].replace("--resp-cluster=false", flags);
+        let first = format!("{} {flags}", readme_commands("Three machines")[0]);
         let line = first.replace("sudo ", "").replace("10.0.0.1", &address);
         let printed = machines.start(0, &line, "--join");
         let next = printed.lines().find_map(|line| line.strip_prefix("  ")).expect("a command");
@@ -134,13 +133,15 @@ fn replace_each_node(flags: &str) {
 #[test]
 #[ignore = "needs root and iproute2"]
 fn lost_disks_with_tls() {
-    replace_each_node("--sentinel-master-name shop --scripts admin --value-bytes-max 1MiB");
+    replace_each_node(
+        "--resp-cluster --sentinel-master-name shop --scripts admin --value-bytes-max 1MiB",
+    );
 }
 
 #[test]
 #[ignore = "needs root and iproute2"]
 fn lost_disks_without_tls() {
-    replace_each_node("--insecure --resp-cluster=false");
+    replace_each_node("--insecure --resp-addr 10.0.0.1:6380 --sentinel-addr 10.0.0.1:26379");
 }
 
 #[test]
@@ -153,11 +154,11 @@ fn wrong_settings() {
     let advice = site.wait_for(0, DOCTOR, "warn  settings");
     site.heal(2, &format!("{usual} {}", quoted(&advice, "--sentinel-master-name")));
 
-    let without = usual.replace("--sentinel-addr 0.0.0.0:26379", "");
+    let without = format!("{usual} --sentinel-addr none");
     site.heal(1, &without);
     site.heal(2, &without);
     let advice = site.wait_for(0, DOCTOR, "warn  listeners");
-    site.heal(1, &format!("{without} {}", quoted(&advice, "--sentinel-addr")));
+    site.heal(1, &format!("{usual} {}", quoted(&advice, "--sentinel-addr")));
 
     site.heal(0, &site.lines[0].replace(&token("a1"), &token("b2")));
     let advice = site.wait_for(1, DOCTOR, "warn  users");
@@ -232,7 +233,7 @@ fn failed_links_files_and_machines() {
 #[ignore = "needs root and iproute2"]
 fn commands_find_a_demo_whose_first_node_is_gone() {
     let mut site = Site { machines: Machines::create(1), lines: Vec::new() };
-    site.machines.start(0, "env TMPDIR=. flotilla demo --dir demo", "127.0.0.1:7072");
+    site.machines.start(0, "env TMPDIR=. flotilla demo --shards 6 --dir demo", "127.0.0.1:7072");
     site.run(0, "iptables -A INPUT -p tcp --dport 7070 -j REJECT --reject-with tcp-reset");
     site.wait_for(0, &format!("env TMPDIR=. {STATUS}"), "3 nodes");
 }

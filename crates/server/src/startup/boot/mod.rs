@@ -98,8 +98,9 @@ pub(crate) async fn start_up(
     profile.data_format = data_dir.format();
     let (mut log, mut recovered) = open_log(read, &config.limits, data_dir, progress).await?;
     let options = boot_options(config, creates, profile, rng);
-    let mut boot =
-        Boot::new(options, recovered, data_dir.store().exists()).with_first_users(first_users);
+    let mut boot = Boot::new(options, recovered, data_dir.store().exists())
+        .with_first_users(first_users)
+        .with_client_settings(config.client_settings_of_new_cluster());
     let mut store = None;
     let mut is_store_intact = true;
     let data = loop {
