@@ -1,5 +1,6 @@
 //! The settings of nodes in tests and benchmarks: six shards, `CLUSTER`, a lenient `PING`, and no
-//! port that the test has not chosen. They are the defaults of 0.7, so runs of all releases compare.
+//! port that the test has not chosen. They are the defaults of 0.7, so that runs of all
+//! releases can be compared.
 
 use crate::{NodeSpec, flotilla_command};
 use std::collections::BTreeMap;

@@ -1,7 +1,7 @@
 //! The default ports, and restarts without flags.
 
 use super::names::with_names;
-use super::{Machines, read, readme_commands};
+use super::{Machines, readme_commands};
 use std::fs;
 
 const SERVE: &str = "flotilla serve";
@@ -11,6 +11,13 @@ impl Machines {
     fn start_node(&mut self, machine: usize, line: &str) -> String {
         let _ = fs::remove_file(self.directory(machine).join("output"));
         self.start(machine, &with_names(line), "Dashboard: ")
+    }
+
+    /// Runs a command on the first machine, and returns the token that it prints.
+    fn token(&self, line: &str, prefix: &str) -> String {
+        let printed = self.repeat(0, line, prefix);
+        let token = printed.split_whitespace().find(|word| word.starts_with(prefix));
+        token.expect("a token").to_owned()
     }
 
     fn kill_all(&mut self) {
@@ -66,19 +73,18 @@ fn three_machines_need_one_flag_and_restart_without_any() {
     let hosts = [0, 1, 2].map(|machine| machines.networks.address(machine).to_string());
     let first = readme_commands("Three machines")[0].replace("10.0.0.1", &hosts[0]);
     assert_eq!(first.matches("--").count(), 1, "{first}");
-    machines.start_node(0, &first.replace("sudo ", ""));
-    let printed = read(&machines.directory(0).join("output"));
+    let printed = machines.start_node(0, &first.replace("sudo ", ""));
     let next = printed.lines().find_map(|line| line.strip_prefix("  ")).expect("a command");
     assert_eq!(next, format!("{SERVE} --join https://{}:7070 --join-token TOKEN", hosts[0]));
-    let token = machines.output(0, "flotilla cluster join-token");
+    let token = machines.token("flotilla cluster join-token", "fj_");
     for machine in [1, 2] {
-        machines.start_node(machine, &next.replace("TOKEN", token.trim()));
+        machines.start_node(machine, &next.replace("TOKEN", &token));
     }
     machines.repeat(0, "flotilla cluster status", "ok: 3 nodes, 1 shard: can lose any 1 node");
-    let token = machines.output(0, "flotilla user create app --write= --read=");
+    let token = machines.token("flotilla user create app --write= --read=", "ft_");
     let authority = machines.output(0, "flotilla cluster ca");
     fs::write(machines.directory(0).join("ca.pem"), authority).expect("written");
-    let cli = |host| format!("redis-cli --tls --cacert ca.pem -h {host} -a {}", token.trim());
+    let cli = |host| format!("redis-cli --tls --cacert ca.pem -h {host} -a {token}");
     machines.repeat(0, &format!("{} set key precious", cli(&hosts[2])), "OK");
 
     machines.kill_all();
@@ -107,8 +113,8 @@ fn derived_host_follows_a_new_address() {
     machines.set_hosts("");
     let [first, second] = [0, 1].map(|machine| machines.networks.address(machine).to_string());
     machines.start_node(0, &format!("{SERVE} --http-addr {first}:7070"));
-    let token = machines.output(0, "flotilla cluster join-token");
-    let join = format!("{SERVE} --join https://{first}:7070 --join-token {}", token.trim());
+    let token = machines.token("flotilla cluster join-token", "fj_");
+    let join = format!("{SERVE} --join https://{first}:7070 --join-token {token}");
     machines.start_node(1, &join);
     machines.stop(1);
 
