@@ -21,6 +21,7 @@ x-settings: &settings
   # Change these two together: the secret gives full access, so a secure cluster needs a random one.
   FLOTILLA_INSECURE: "true"
   FLOTILLA_CLUSTER_SECRET: public-example-for-an-insecure-cluster
+  # The default, except with volumes from 0.7 or earlier.
   FLOTILLA_RESP_CLUSTER: "false"
 
 services:

@@ -18,8 +18,8 @@ allowDegradedUpgrade: false
 stopWaitSeconds: 86400
 # These two apply only to a new cluster. With 5 replicas of each shard, it can lose 2 nodes.
 # After `flotilla cluster set-replicas`, enter that number here: the check of upgrades uses it.
-# One shard is usually the fastest on three nodes; later, use `flotilla cluster set-shards`.
-shards: 6
+# null means one shard, the fastest on three nodes; later, use `flotilla cluster set-shards`.
+shards: null
 replicasPerShard: 3
 
 # The volume of each node. Kubernetes does not let an upgrade change these.
@@ -36,7 +36,9 @@ resources:
 # "preferred" or "required": an even spread of the pods over zones, and one pod per machine.
 spread:
   zones: preferred
-  machines: preferred
+  # With null, a new release requires it, and an upgrade keeps what the release has.
+  # For a trial on one machine, set "preferred".
+  machines: null
 
 # The pods or zones that lead the shards, in order, such as [flotilla-0, flotilla-1].
 # [] spreads the leaders again. With null, the chart leaves the cluster's setting alone.
@@ -63,8 +65,9 @@ disruptionBudget:
 redis:
   # true for Redis Cluster clients. Otherwise each node presents itself as a single server.
   cluster: false
-  # true lets PING fail while a node serves no key, for a load balancer that checks the Redis port.
-  strictPing: false
+  # Whether PING fails while a node serves no key. With null, it does in a new cluster, and an
+  # existing one keeps its setting.
+  strictPing: null
   sentinelMasterName: mymaster
 
 auth:

@@ -40,3 +40,19 @@ without a working preStop hook. `live` is the stored StatefulSet, and `root` the
 {{- end }}
 {{- end }}
 {{- end }}
+
+{{/*
+The default of spread.machines. A running release keeps its rule, because its volumes may tie two
+pods to one machine. The arguments are those of checkUpgrade.
+*/}}
+{{- define "flotilla.machineSpread" -}}
+{{- /* The pods can outlive their StatefulSet. */}}
+{{- $first := printf "%s-0" (include "flotilla.name" .root) }}
+{{- $pod := dig "spec" "template" dict .live | default (lookup "v1" "Pod" .root.Release.Namespace $first) }}
+{{- $rules := dig "spec" "affinity" "podAntiAffinity" dict $pod }}
+{{- if and $pod (not (hasKey $rules "requiredDuringSchedulingIgnoredDuringExecution")) -}}
+preferred
+{{- else -}}
+required
+{{- end }}
+{{- end }}

@@ -12,6 +12,7 @@
 {{- $advice := "raise it, or run `flotilla cluster remove` first and set allowShrink=true" }}
 {{- fail (printf "size %v leaves out the data of %s: %s" .Values.size $nextPod $advice) }}
 {{- end }}
+{{- $machines := .Values.spread.machines | default (include "flotilla.machineSpread" (dict "root" . "live" $live)) }}
 {{- include "flotilla.checkUpgrade" (dict "root" . "live" $live) }}
 apiVersion: apps/v1
 kind: StatefulSet
@@ -51,7 +52,7 @@ spec:
         podAntiAffinity:
           {{- $selector := dict "matchLabels" (include "flotilla.nodeLabels" . | fromYaml) }}
           {{- $term := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" $selector }}
-          {{- if eq .Values.spread.machines "required" }}
+          {{- if eq $machines "required" }}
           requiredDuringSchedulingIgnoredDuringExecution:
             - {{ toJson $term }}
           {{- else }}
@@ -81,7 +82,9 @@ spec:
                 worker:data:@/etc/flotilla/auth/worker-token,
                 {{- end }}
                 metrics:metrics:@/etc/flotilla/auth/metrics-token
-            - {name: FLOTILLA_SHARDS, value: {{ quote .Values.shards }}}
+            {{- with .Values.shards }}
+            - {name: FLOTILLA_SHARDS, value: {{ quote . }}}
+            {{- end }}
             - {name: FLOTILLA_REPLICAS, value: {{ quote .Values.replicasPerShard }}}
             {{- range $listener, $port := dict "HTTP" 7070 "PEER" 7071 "RESP" 6380 "SENTINEL" 26379 }}
             - {name: FLOTILLA_{{ $listener }}_ADDR, value: "{{ $any }}:{{ $port }}"}
@@ -89,8 +92,8 @@ spec:
             {{- end }}
             - {name: FLOTILLA_HOST_NAMES, value: {{ include "flotilla.hostNames" . | quote }}}
             - {name: FLOTILLA_RESP_CLUSTER, value: {{ quote .Values.redis.cluster }}}
-            {{- if .Values.redis.strictPing }}
-            - {name: FLOTILLA_STRICT_PING, value: "true"}
+            {{- if kindIs "bool" .Values.redis.strictPing }}
+            - {name: FLOTILLA_STRICT_PING, value: {{ quote .Values.redis.strictPing }}}
             {{- end }}
             - name: FLOTILLA_SENTINEL_MASTER_NAME
               value: {{ quote .Values.redis.sentinelMasterName }}

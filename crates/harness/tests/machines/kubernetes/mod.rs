@@ -22,10 +22,15 @@ fn helm(action: &str, flags: &str) -> String {
     format!("helm {action} kv {DEPLOY}/helm/flotilla {flags}")
 }
 
-/// Installs the chart of release 0.4.0, from the history of the repository.
+/// Installs the chart of release 0.4.0.
 fn install_earlier_chart(api: &ApiServer, flags: &str) {
+    install_chart_of(api, "b2853739", flags);
+}
+
+/// Takes it from the history of the repository.
+fn install_chart_of(api: &ApiServer, commit: &str, flags: &str) {
     let git = format!(r#"git -c "safe.directory=*" -C {DEPLOY}/.."#);
-    api.run(&format!(r#"{git} archive -o "$PWD/earlier.tar" b2853739:deploy/helm"#));
+    api.run(&format!(r#"{git} archive -o "$PWD/earlier.tar" {commit}:deploy/helm"#));
     api.run("tar xf earlier.tar");
     api.run(&format!("helm install kv ./flotilla {flags}"));
 }
@@ -193,6 +198,29 @@ fn upgrade_certifies_addresses_and_restores_a_token_after_a_rollback() {
     api.run("helm rollback kv 1 --force-conflicts");
     assert_ne!(decode(&api.get("secret/kv-flotilla-auth"), "app-token"), "rotated");
     store_token("rotated");
+}
+
+#[test]
+#[ignore = "needs root, iproute2, git, openssl, Helm, Kubernetes and etcd"]
+fn only_a_new_release_requires_a_machine_for_each_pod() {
+    let api = ApiServer::start();
+    let pod = || -> Value { api.get(NODES)["spec"]["template"]["spec"].take() };
+    install_chart_of(&api, "08267bd4", "");
+    let mut earlier = pod();
+    api.run(&helm("upgrade", ""));
+    // Only a new cluster reads this variable.
+    let variables = earlier["containers"][0]["env"].as_array_mut().expect("variables");
+    variables.retain(|variable| variable["name"] != "FLOTILLA_SHARDS");
+    let upgraded = pod();
+    assert_eq!(upgraded["affinity"], earlier["affinity"]);
+    assert_eq!(upgraded["containers"][0]["env"], earlier["containers"][0]["env"]);
+
+    api.run("helm uninstall kv");
+    for action in ["install", "upgrade"] {
+        api.run(&helm(action, ""));
+        let rules = &pod()["affinity"]["podAntiAffinity"];
+        assert!(rules["requiredDuringSchedulingIgnoredDuringExecution"].is_array(), "{rules}");
+    }
 }
 
 #[test]

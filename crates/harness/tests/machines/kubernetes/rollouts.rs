@@ -79,12 +79,13 @@ fn upgrade_with_any_pod_down_never_stops_writes() {
 #[ignore = "needs root, iproute2, curl, openssl, Helm, Kubernetes and etcd"]
 fn rollout_of_five_pods_without_lookup_waits_until_it_is_released() {
     let api = start_control_plane();
-    api.run(&helm("install", "--set size=5"));
+    api.run(&helm("install", "--set size=5,shards=6"));
     let mut kubelet = Kubelet::start(&api, 5);
     kubelet.wait_until_settled();
 
     kubelet.fail(0);
-    let flags = "--set size=5,podAnnotations.round=a --show-only templates/statefulset.yaml";
+    let flags =
+        "--set size=5,shards=6,podAnnotations.round=a --show-only templates/statefulset.yaml";
     api.write("rendered.yaml", &api.run(&helm("template", flags)));
     api.run("kubectl apply -f rendered.yaml");
     let delayed = kubelet.wait_for_delayed_stop();
