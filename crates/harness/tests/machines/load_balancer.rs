@@ -36,7 +36,9 @@ async fn start_proxy(machines: &mut Machines, cluster: &Cluster) -> Result<()> {
     fs::write(directory.join("ca.pem"), cluster.run(&["cluster", "ca"]).await?)?;
 
     let address = |machine| format!("{}:", machines.networks.address(machine));
-    let mut by_ping = example("listen flotilla").replace("10.0.0.10:", &address(PROXY));
+    // The nodes of the harness have this port.
+    let by_ping = example("listen flotilla").replace(":6379", ":6380");
+    let mut by_ping = by_ping.replace("10.0.0.10:", &address(PROXY));
     for node in 0..PROXY {
         by_ping = by_ping.replace(&format!("10.0.0.{}:", node + 1), &address(node));
     }
