@@ -147,7 +147,7 @@ fn only_a_stored_path_keeps_an_unknown_escape() {
         let path = format!("$['{name}']");
         assert_matches!(select(&path, "1"), Err(Error::PathSyntax { .. }), "{path}");
         let stored = Path::parse_stored(path.as_bytes()).unwrap();
-        assert_eq!((stored.split_last_name().unwrap().1, stored.is_revised()), (name, false));
+        assert_eq!(stored.split_last_name().unwrap().1, name);
     }
     assert!(Path::parse_stored(br"$[?(@ =~ '\u0028')]").is_ok());
 }
@@ -160,26 +160,13 @@ fn only_a_stored_path_has_a_doubtful_name_without_quotes() {
     let others = [r"$.caf\u00e9", r"$..a\.b", r"a\b", "$[?(!(@ =~ 1))]"].map(str::to_owned);
     for path in filters.chain(others) {
         assert_matches!(select(&path, "[1]"), Err(Error::PathSyntax { .. }), "{path}");
-        assert!(!Path::parse_stored(path.as_bytes()).unwrap().is_revised(), "{path}");
+        assert!(Path::parse_stored(path.as_bytes()).is_ok(), "{path}");
     }
     for name in ["café", "first-name", "ip-v6", "@type", "$ref", "dc:title", "#text", "名前"] {
         let document = format!(r#"[{{"{name}":1}},{{"{name}":2}}]"#);
         assert_eq!(select(&format!("$[?(@.{name}!=1)].*"), &document).unwrap(), "2");
     }
     assert_eq!(select("$.n-1[?(@['n-1']==2)].*", r#"{"n-1":[{"n-1":2}]}"#).unwrap(), "2");
-}
-
-#[test]
-fn path_knows_whether_its_meaning_was_revised() {
-    let is_revised = |path: &str| Path::parse_stored(path.as_bytes()).unwrap().is_revised();
-    for filter in ["@.a != 1", "1 != $.a", "@.* > 1", "1 == @..a", "@[0,1] =~ 'a'", "@ =~ $.*"] {
-        assert!(is_revised(&format!("$[?(@.b || !(@[?({filter})]))]")), "{filter}");
-    }
-    assert!(is_revised(r"$['\u00fc']"));
-    for path in ["$..a[*]", r"$['\\\'']", "$[?(@ != 1 && @.a[0] == 1 && @.*)]", r"$[?(@=~'\b\d')]"]
-    {
-        assert!(!is_revised(path), "{path}");
-    }
 }
 
 #[test]

@@ -1,8 +1,10 @@
 //! The limits and timings of one process.
 
 use crate::memory::MemoryBudget;
+use crate::turn::effect::IndexTuning;
 use flotilla_consensus::GroupConfig;
 use flotilla_control::ShardRules;
+use flotilla_search::Scale;
 use flotilla_storage::disk::Disk;
 use flotilla_storage::log::{LogEnd, RaftLog};
 use flotilla_types::PlantedFault;
@@ -42,6 +44,8 @@ pub struct NodeConfig {
     pub group: GroupConfig,
     /// Without it, the node does not detect a restored disk.
     pub log_at_start: Option<LogAtStart>,
+    /// Of segments, and of the steps of searches and of the indexer.
+    pub index_scale: Scale,
     /// A bug that the simulation plants to test its checks.
     pub fault: Option<PlantedFault>,
 }
@@ -60,6 +64,10 @@ impl LogAtStart {
 }
 
 impl NodeConfig {
+    pub(crate) fn index_tuning(&self) -> IndexTuning {
+        IndexTuning { scale: self.index_scale, fault: self.fault }
+    }
+
     pub(crate) fn has_fault(&self, fault: PlantedFault) -> bool {
         PlantedFault::ENABLED && self.fault == Some(fault)
     }
@@ -84,6 +92,7 @@ impl Default for NodeConfig {
             first_ticket: None,
             group: GroupConfig::default(),
             log_at_start: None,
+            index_scale: Scale::default(),
             fault: None,
         }
     }

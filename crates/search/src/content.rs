@@ -6,7 +6,7 @@ use crate::error::shown;
 use crate::fields::Fields;
 use crate::limits::{CONTENT_BYTES_MAX, FIELDS_MAX};
 use crate::query::Query;
-use crate::request::Column;
+use crate::request::Property;
 use crate::{Error, Schema, Search};
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
@@ -29,7 +29,8 @@ pub(crate) enum Returned {
 
 #[derive(Debug)]
 pub(crate) enum Source {
-    Column(Column),
+    Property(Property),
+    Key,
     /// A value outside of the schema.
     Other(Location),
 }
@@ -60,8 +61,9 @@ impl Returned {
             if listed.iter().any(|(other, _)| other == name) {
                 continue;
             }
-            let source = match Column::named(word, schema, query) {
-                Some(column) => Source::Column(column),
+            let source = match Property::named(word, schema, query) {
+                Some(property) => Source::Property(property),
+                None if word == "__key" => Source::Key,
                 // Clients also list names that no document has.
                 None if schema.value_type == ValueType::Json && !word.starts_with(b"$") => continue,
                 None => Source::Other(Location::parse(word, schema.value_type)?),
@@ -92,7 +94,8 @@ impl Search<'_> {
             Returned::Listed(listed) => {
                 for (name, source) in listed {
                     let value = match source {
-                        Source::Column(column) => self.shown_value(*column, fields),
+                        Source::Property(property) => self.shown_value(*property, fields),
+                        Source::Key => Some(key.to_bytes()),
                         Source::Other(location) => fields.document().shown_value(location),
                     };
                     add(name, value)?;
@@ -110,30 +113,36 @@ impl Search<'_> {
                 }
             }
         }
-        Ok(content)
+        match fields.document().fault() {
+            Some(cause) => Err(Error::new(format!("in {}, {cause}", shown(key.as_bytes())))),
+            None => Ok(content),
+        }
     }
 
     /// As in Redis, the named distances and the field of `SORTBY` precede a whole document.
     fn leading_values(&self, fields: &Fields) -> Vec<(Bytes, Bytes)> {
-        let mut columns: Vec<_> = self
+        let mut properties: Vec<_> = self
             .query
             .named_distances()
-            .map(|(position, name)| (name, Column::Distance(position)))
+            .map(|(position, name)| (name, Property::Distance(position)))
             .collect();
-        if let Some(column @ Column::Field(field)) = self.sort_by {
-            columns.push((&self.schema.fields[field].name, column));
+        if let Some(property @ Property::Field(field)) = self.sort_by {
+            properties.push((&self.schema.fields[field].name, property));
         }
-        let with_value =
-            |(name, column): (&Bytes, _)| Some((name.clone(), self.shown_value(column, fields)?));
-        columns.into_iter().filter_map(with_value).collect()
+        let with_value = |(name, property): (&Bytes, _)| {
+            Some((name.clone(), self.shown_value(property, fields)?))
+        };
+        properties.into_iter().filter_map(with_value).collect()
     }
 
-    fn shown_value(&self, column: Column, fields: &Fields) -> Option<Bytes> {
-        match column {
-            Column::Field(field) => {
+    fn shown_value(&self, property: Property, fields: &Fields) -> Option<Bytes> {
+        match property {
+            Property::Field(field) => {
                 fields.document().shown_value(&self.schema.fields[field].location)
             }
-            Column::Distance(position) => self.query.distance(position, fields).map(show_distance),
+            Property::Distance(position) => {
+                self.query.distance(position, fields).map(show_distance)
+            }
         }
     }
 }

@@ -1,5 +1,6 @@
 //! The internal row that defines an index (docs/internals/formats.md, "Indexes").
 
+use crate::entry::TERM_RULES;
 use crate::limits::NAME_BYTES_MAX;
 use crate::{Error, Schema};
 use bytes::Bytes;
@@ -82,7 +83,7 @@ impl Definition {
     pub fn scope(&self) -> IndexScope {
         IndexScope {
             id: self.id,
-            term_rules: self.schema.term_rules(),
+            term_rules: TERM_RULES,
             database: self.database,
             name: self.name.clone(),
             has_documents: self.schema.value_type == ValueType::Json,

@@ -1,7 +1,6 @@
 //! A hash or a JSON document, and the places of its values.
 
 use crate::Error;
-use crate::error::shown;
 use crate::hash::Hash;
 use bytes::Bytes;
 use flotilla_json::{PATTERNS_MAX, Path, STEPS_MAX, Value, Work};
@@ -13,8 +12,8 @@ const COMPARISONS_PER_STEP: usize = 16;
 
 pub(crate) struct Document {
     stored: Stored,
-    /// The paths, values and conditions of a search share it. So it bounds the time and the memory
-    /// of one document, whatever the schema and the query.
+    /// All paths and values share it. So it bounds the time and the memory of one document,
+    /// whatever the schema.
     work: RefCell<Work>,
     /// Why the work has ended. The values that were found since then are incomplete.
     failure: RefCell<Option<flotilla_json::Error>>,
@@ -22,7 +21,12 @@ pub(crate) struct Document {
 
 enum Stored {
     Hash(Hash),
-    Json { text: Bytes, root: Value },
+    Json {
+        text: Bytes,
+        root: Value,
+    },
+    /// With the cause.
+    Unusable(String),
 }
 
 /// The name of a hash's field, or a path.
@@ -68,11 +72,6 @@ impl Location {
         &self.identifier
     }
 
-    /// See [`Path::is_revised`].
-    pub(crate) fn is_revised(&self) -> bool {
-        self.path.as_ref().is_some_and(Path::is_revised)
-    }
-
     /// Each regular expression can take megabytes, so all paths of a command share their limit.
     pub(crate) fn check_patterns<'a>(all: impl Iterator<Item = &'a Location>) -> Result<(), Error> {
         let paths = all.filter_map(|location| location.path.as_ref());
@@ -88,15 +87,23 @@ impl Document {
         Document::new(Stored::Hash(hash))
     }
 
-    pub(crate) fn of_json(text: &Bytes) -> Option<Document> {
-        Some(Document::new(Stored::Json { text: text.clone(), root: Value::parse(text).ok()? }))
+    pub(crate) fn of_json(text: &Bytes) -> Document {
+        match Value::parse(text) {
+            Ok(root) => Document::new(Stored::Json { text: text.clone(), root }),
+            Err(_) => Document::unusable("the document is invalid"),
+        }
+    }
+
+    /// For a value that cannot be read. Each index rejects it.
+    pub(crate) fn unusable(cause: impl ToString) -> Document {
+        Document::new(Stored::Unusable(cause.to_string()))
     }
 
     fn new(stored: Stored) -> Document {
         Document { stored, work: RefCell::default(), failure: RefCell::default() }
     }
 
-    /// Returns whether the work may be done. Otherwise [`Document::finish`] fails.
+    /// Returns whether the work may be done. Otherwise it has a [`Document::fault`].
     pub(crate) fn pay(&self, steps: usize) -> bool {
         self.attempt(|work| work.spend(steps)).is_some()
     }
@@ -112,7 +119,7 @@ impl Document {
     }
 
     pub(crate) fn has_failed(&self) -> bool {
-        self.failure.borrow().is_some()
+        matches!(self.stored, Stored::Unusable(_)) || self.failure.borrow().is_some()
     }
 
     fn attempt<T>(
@@ -132,7 +139,7 @@ impl Document {
                 let field = hash.fields.iter().find(|(name, _)| *name == location.identifier);
                 field.map_or(Found::Nothing, |(_, value)| Found::Bytes(value))
             }
-            Stored::Hash(_) => Found::Nothing,
+            Stored::Hash(_) | Stored::Unusable(_) => Found::Nothing,
             Stored::Json { root, .. } => {
                 let path = location.path.as_ref().expect("an index of documents has paths");
                 let values = self.attempt(|work| path.select_within(root, work));
@@ -141,15 +148,22 @@ impl Document {
         }
     }
 
-    /// Call this after its last use. Returns the steps that were taken.
-    pub(crate) fn finish(&self, key: &[u8]) -> Result<usize, Error> {
-        match &*self.failure.borrow() {
-            None => Ok(STEPS_MAX - self.work.borrow().steps_left()),
-            Some(flotilla_json::Error::TooMuchWork) => {
-                let subject = format!("the work of this schema and query for {}", shown(key));
-                Err(Error::over_limit(subject, STEPS_MAX, "steps"))
+    /// The work so far.
+    pub(crate) fn steps(&self) -> usize {
+        if self.failure.borrow().is_some() {
+            return STEPS_MAX;
+        }
+        STEPS_MAX - self.work.borrow().steps_left()
+    }
+
+    /// Why the values that it has given are incomplete.
+    pub(crate) fn fault(&self) -> Option<String> {
+        match (&self.stored, &*self.failure.borrow()) {
+            (Stored::Unusable(cause), _) => Some(cause.clone()),
+            (_, Some(flotilla_json::Error::TooMuchWork)) => {
+                Some(Error::over_limit("the work for its fields", STEPS_MAX, "steps").to_string())
             }
-            Some(error) => Err(Error::new(format!("in {}, {error}", shown(key)))),
+            (_, error) => error.as_ref().map(ToString::to_string),
         }
     }
 
@@ -172,7 +186,14 @@ impl Document {
         match &self.stored {
             Stored::Hash(hash) => Cow::Borrowed(&hash.fields),
             Stored::Json { text, .. } => Cow::Owned(vec![("$".into(), text.clone())]),
+            Stored::Unusable(_) => Cow::Borrowed(&[]),
         }
+    }
+
+    /// That of the field which expires first.
+    pub(crate) fn first_deadline(&self) -> Option<Timestamp> {
+        let Stored::Hash(hash) = &self.stored else { return None };
+        hash.deadlines.first().copied()
     }
 
     /// `None` unless it is a hash with a field that has expired by then.

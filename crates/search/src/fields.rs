@@ -1,27 +1,33 @@
 //! The values of a document, as the fields of a schema see them. Each is read at its first use.
 
-use crate::arguments::parse_number;
+use crate::arguments::parse_weight;
 use crate::document::{Document, Found};
+use crate::error::shown;
 use crate::place::Place;
-use crate::text::{Words, lower_case};
-use crate::{Field, Kind, Schema, SortValue, VectorFormat};
+use crate::text::{lower_case, normalize_tag};
+use crate::{Field, Kind, Number, Schema, VectorFormat};
 use flotilla_json::Value;
 use std::borrow::Cow;
 use std::cell::OnceCell;
+use xxhash_rust::xxh3::Xxh3Default;
+
+/// What a text or a list of tags costs, besides its bytes.
+const STRING_BYTES: usize = 48;
 
 pub(crate) struct Fields<'a> {
     schema: &'a Schema,
     document: &'a Document,
     /// `None` if a value does not fit its field.
     values: Vec<OnceCell<Option<Values<'a>>>>,
-    words: Vec<OnceCell<Vec<Words>>>,
+    score: OnceCell<f64>,
+    is_rejected: OnceCell<bool>,
 }
 
 /// A path can select several values, and an array has several.
 enum Values<'a> {
     Missing,
     Strings(Vec<&'a [u8]>),
-    Numbers(Vec<f64>),
+    Numbers(Vec<Number>),
     Places(Vec<Place>),
     /// Packed as in a query.
     Vectors(Vec<Cow<'a, [u8]>>),
@@ -30,20 +36,57 @@ enum Values<'a> {
 impl<'a> Fields<'a> {
     pub(crate) fn new(schema: &'a Schema, document: &'a Document) -> Fields<'a> {
         let values = schema.fields.iter().map(|_| OnceCell::new()).collect();
-        let words = schema.fields.iter().map(|_| OnceCell::new()).collect();
-        Fields { schema, document, values, words }
-    }
-
-    pub(crate) fn schema(&self) -> &'a Schema {
-        self.schema
+        Fields { schema, document, values, score: OnceCell::new(), is_rejected: OnceCell::new() }
     }
 
     pub(crate) fn document(&self) -> &'a Document {
         self.document
     }
 
-    /// A field whose value does not fit. Such a document is not in the index.
-    pub(crate) fn first_invalid(&self) -> Option<&'a Field> {
+    /// Whether no search finds the document. That depends only on its value and on the schema.
+    pub(crate) fn is_rejected(&self) -> bool {
+        *self.is_rejected.get_or_init(|| {
+            self.score();
+            self.first_invalid().is_some() || self.document.has_failed()
+        })
+    }
+
+    /// Why it is rejected.
+    pub(crate) fn rejection(&self) -> Option<String> {
+        if !self.is_rejected() {
+            return None;
+        }
+        self.document.fault().or_else(|| {
+            let field = self.first_invalid()?;
+            let (kind, name) = (field.kind.name(), shown(&field.name));
+            Some(format!("a value does not fit the {kind} field `{name}`"))
+        })
+    }
+
+    /// The factor of its scores.
+    pub(crate) fn score(&self) -> f64 {
+        let own = |location| parse_weight(&self.document.shown_value(location)?);
+        let read = || self.schema.score_field.as_ref().and_then(own).unwrap_or(self.schema.score);
+        *self.score.get_or_init(read)
+    }
+
+    /// Adds all values. It must not be rejected.
+    pub(crate) fn hash(&self, hasher: &mut Xxh3Default) {
+        let mut add = |kind: u8, bytes: &[u8]| {
+            hasher.update(&((bytes.len() as u64) << 8 | u64::from(kind)).to_le_bytes());
+            hasher.update(bytes);
+        };
+        add(0, &self.score().to_le_bytes());
+        for field in 0..self.values.len() {
+            add(0, &[self.is_missing(field).into()]);
+            self.strings(field).iter().for_each(|string| add(1, string));
+            self.numbers(field).iter().for_each(|number| add(2, number.as_bytes()));
+            self.places(field).iter().for_each(|place| add(3, &place.encode()));
+            self.vectors(field).iter().for_each(|vector| add(4, vector));
+        }
+    }
+
+    fn first_invalid(&self) -> Option<&'a Field> {
         let position = (0..self.values.len()).find(|field| self.values(*field).is_none())?;
         Some(&self.schema.fields[position])
     }
@@ -56,7 +99,7 @@ impl<'a> Fields<'a> {
         if let Some(Values::Strings(strings)) = self.values(field) { strings } else { &[] }
     }
 
-    pub(crate) fn numbers(&self, field: usize) -> &[f64] {
+    pub(crate) fn numbers(&self, field: usize) -> &[Number] {
         if let Some(Values::Numbers(numbers)) = self.values(field) { numbers } else { &[] }
     }
 
@@ -68,41 +111,41 @@ impl<'a> Fields<'a> {
         if let Some(Values::Vectors(vectors)) = self.values(field) { vectors } else { &[] }
     }
 
-    /// Without the spaces around them, and in lower case unless the field is case-sensitive.
+    /// Without the spaces around them, and normalized.
     pub(crate) fn tags(&self, field: usize) -> impl Iterator<Item = Cow<'a, [u8]>> {
         let Kind::Tag { separator, is_case_sensitive } = self.schema.fields[field].kind else {
             unreachable!("the parser checks the kind of a field")
         };
         let split = move |string: &&'a [u8]| string.split(move |byte| Some(*byte) == separator);
         let tags = self.strings(field).iter().flat_map(split).map(<[u8]>::trim_ascii);
-        tags.map(move |tag| if is_case_sensitive { Cow::Borrowed(tag) } else { lower_case(tag) })
+        tags.map(move |tag| normalize_tag(tag, is_case_sensitive))
     }
 
-    /// For each of its texts. A phrase does not continue in the next one.
-    pub(crate) fn words(&self, field: usize) -> &[Words] {
-        let words_of = |text: &&[u8]| {
-            let is_paid = self.document.pay_for_bytes(size_of::<Words>() + 2 * text.len());
-            is_paid.then(|| Words::of(text, &self.schema.stopwords))
-        };
-        self.words[field].get_or_init(|| self.strings(field).iter().map_while(words_of).collect())
-    }
-
-    /// The first value of the field.
-    pub(crate) fn sort_value(&self, field: usize) -> Option<SortValue> {
+    /// The first value of the field, as bytes that have the order of `SORTBY`.
+    pub(crate) fn sort_bytes(&self, field: usize) -> Option<Cow<'_, [u8]>> {
         let definition = &self.schema.fields[field];
         match self.values(field)? {
-            Values::Numbers(numbers) => numbers.first().copied().map(SortValue::Number),
+            Values::Numbers(numbers) => Some(numbers.first()?.as_bytes().into()),
             Values::Strings(strings) => {
                 let first = *strings.first()?;
                 let ignores_case = definition.is_sortable && !definition.is_unnormalized;
-                let value = if ignores_case { lower_case(first) } else { Cow::Borrowed(first) };
-                Some(SortValue::String(value.into_owned()))
+                Some(if ignores_case { lower_case(first) } else { first.into() })
             }
             Values::Places(_) => {
-                Some(SortValue::String(self.document.shown_value(&definition.location)?.into()))
+                Some(self.document.shown_value(&definition.location)?.to_vec().into())
             }
             Values::Missing | Values::Vectors(_) => None,
         }
+    }
+
+    /// The content of [`crate::entry::Column::Field`].
+    pub(crate) fn column_value(&self, field: usize) -> Option<Cow<'_, [u8]>> {
+        let all: Vec<u8> = match self.values(field)? {
+            Values::Numbers(all) => all.iter().flat_map(Number::as_bytes).copied().collect(),
+            Values::Places(all) => all.iter().flat_map(|place| place.encode()).collect(),
+            _ => return self.sort_bytes(field),
+        };
+        (!all.is_empty()).then_some(all.into())
     }
 
     fn values(&self, field: usize) -> Option<&Values<'a>> {
@@ -116,7 +159,16 @@ impl<'a> Fields<'a> {
             }
             _ => Some(Values::Missing),
         };
-        self.values[field].get_or_init(read).as_ref()
+        let read_and_pay = || {
+            let values = read();
+            // The words and tags are paid for now, whether or not a search needs them.
+            if let Some(Values::Strings(strings)) = &values {
+                let bytes = strings.iter().map(|string| STRING_BYTES + 2 * string.len()).sum();
+                self.document.pay_for_bytes(bytes);
+            }
+            values
+        };
+        self.values[field].get_or_init(read_and_pay).as_ref()
     }
 
     fn pay_for_bytes(&self, bytes: &[u8], kind: &Kind) -> bool {
@@ -135,7 +187,7 @@ impl<'a> Values<'a> {
     fn of_bytes(bytes: &'a [u8], kind: &Kind) -> Option<Values<'a>> {
         Some(match kind {
             Kind::Tag { .. } | Kind::Text { .. } => Values::Strings(vec![bytes]),
-            Kind::Numeric => Values::Numbers(vec![parse_number(bytes)?]),
+            Kind::Numeric => Values::Numbers(vec![Number::parse(bytes)?]),
             Kind::Geo => Values::Places(vec![Place::parse(bytes)?]),
             Kind::Vector(format) if bytes.len() != format.blob_bytes() => return None,
             Kind::Vector(_) => Values::Vectors(vec![bytes.into()]),
@@ -154,11 +206,15 @@ impl<'a> Values<'a> {
             Value::Bool(false) => Some(&b"false"[..]),
             _ => string(item),
         };
+        let exact = |item: &Value| match item {
+            Value::Number(number) => Some(Number::of_json(*number)),
+            _ => None,
+        };
         let place = |item| Place::parse(string(item)?);
         Some(match kind {
             Kind::Tag { .. } => Values::Strings(items.map(tag).collect::<Option<_>>()?),
             Kind::Text { .. } => Values::Strings(items.map(string).collect::<Option<_>>()?),
-            Kind::Numeric => Values::Numbers(items.map(number).collect::<Option<_>>()?),
+            Kind::Numeric => Values::Numbers(items.map(exact).collect::<Option<_>>()?),
             Kind::Geo => Values::Places(items.map(place).collect::<Option<_>>()?),
             Kind::Vector(format) => {
                 Values::Vectors(items.map(|item| vector(item, format)).collect::<Option<_>>()?)

@@ -6,7 +6,7 @@
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use flotilla_types::page::{Content, entries};
-use flotilla_types::{Key, Pages, Root, Tag, Timestamp};
+use flotilla_types::{Key, Pages, Root, Tag, Timestamp, Version};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// Before the field in a key: its hash if there are pages, or its deadline.
@@ -25,6 +25,16 @@ impl WantedPage {
     pub fn accepts(&self, page: &[u8]) -> bool {
         xxh3_64(page) == self.checksum
     }
+}
+
+/// A hash whose pages a step needs.
+#[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct LackingHash {
+    pub key: Key,
+    /// While the key has this version, none of its pages changes.
+    #[borsh(serialize_with = "Version::write_short", deserialize_with = "Version::read_short")]
+    pub version: Version,
+    pub pages: Vec<WantedPage>,
 }
 
 pub(crate) struct Hash {

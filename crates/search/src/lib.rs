@@ -8,30 +8,41 @@
 //! |---|---|
 //! | `arguments`, `error`, `limits` | reads the words of a command; why they are refused |
 //! | `schema`, `request` | `FT.CREATE`; the options of `FT.SEARCH` |
-//! | `query` | the query language, and the one function that decides whether a document matches |
+//! | `query` | the query language, and the one function that decides which entries match |
 //! | `document`, `hash`, `fields` | a stored value; the pages of a hash; the values of its fields |
-//! | `text`, `place`, `vector` | words and their stems; distances on Earth, and between vectors |
+//! | `text`, `number`, `place`, `vector` | words and their stems; exact numbers; two kinds of distances |
+//! | `entry`, `segment` | what an index knows of a key; the rows of many entries |
+//! | `definition`, `index` | the row that defines an index; keeps its segments up to date |
 //! | `score`, `ranking`, `content` | BM25; sorting and paging; the values in a reply |
 //! | `rows`, `task` | what a shard's leader reads; the steps that it runs |
-//! | `definition`, `index` | the row that defines an index; the rows that propose its candidates |
+//! | `meter`, `stop`, `scale` | the work of a step; why it ends early; smaller sizes for tests |
+//! | `oracle`, `testing` | the result of a search, by the plainest method; a shard in memory |
 
 mod arguments;
 mod content;
 mod definition;
 mod document;
+mod entry;
 mod error;
 mod fields;
 mod hash;
 mod index;
 pub mod limits;
+mod meter;
+mod number;
+pub mod oracle;
 mod place;
 mod query;
 mod ranking;
 mod request;
 mod rows;
+mod scale;
 mod schema;
 mod score;
+mod segment;
+mod stop;
 mod task;
+pub mod testing;
 #[cfg(test)]
 mod tests;
 mod text;
@@ -40,11 +51,13 @@ mod vector;
 pub use content::Content;
 pub use definition::Definition;
 pub use error::{Error, GUIDE};
-pub use hash::WantedPage;
+pub use hash::{LackingHash, WantedPage};
 pub use index::{Work, audit, next_updates};
+pub use number::Number;
 pub use ranking::{Hit, Horizon, Ranking, SortValue};
-pub use request::Search;
-pub use rows::{IndexVisitor, Listing, Rows};
+pub use request::{Edition, Search};
+pub use rows::{IndexVisitor, Listing, Rows, Unreadable};
+pub use scale::Scale;
 pub use schema::{Field, Kind, Schema};
 pub use score::Statistics;
 pub use task::{Answer, Changes, Cursor, Output, Rejection, Scan, Scanned, Step, Task, Write};

@@ -20,10 +20,15 @@ pub const QUERY_VECTORS_MAX: usize = 8;
 /// The sum of both numbers of `LIMIT`, and the number of `KNN`.
 pub const RESULTS_MAX: usize = 1_000_000;
 
-/// A search reads each hash whole.
+/// An index rejects a larger hash, because it reads each one whole.
 pub const HASH_BYTES_MAX: usize = 8 << 20;
 /// The returned values of one document.
 pub const CONTENT_BYTES_MAX: usize = 16 << 20;
+
+/// The work of a query in one segment: about a second.
+pub const SEGMENT_WORK_MAX: usize = 100_000_000;
+/// The memory for the terms that a query finds in the keys that it reads.
+pub const SEARCH_TERM_BYTES_MAX: usize = 48 << 20;
 
 pub const TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
 /// A view keeps old rows in memory and on disk for this long.

@@ -3,6 +3,8 @@
 //! The order is total, because ties go by key. So the result does not depend on the shards, nor on
 //! the order in which they answer.
 
+use crate::Number;
+use crate::score::Scorer;
 use borsh::{BorshDeserialize, BorshSerialize};
 use flotilla_types::{Key, Version};
 use std::cmp::Ordering;
@@ -11,6 +13,7 @@ use std::cmp::Ordering;
 #[derive(Clone, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
 pub struct Hit {
     pub key: Key,
+    /// 0 unless the search has asked for it.
     #[borsh(serialize_with = "Version::write_short", deserialize_with = "Version::read_short")]
     pub version: Version,
     pub score: f64,
@@ -20,11 +23,13 @@ pub struct Hit {
     pub sort_value: Option<SortValue>,
 }
 
-#[derive(Clone, Debug, PartialEq, PartialOrd, BorshSerialize, BorshDeserialize)]
+#[derive(Clone, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
 pub enum SortValue {
     /// Never NaN.
     Number(f64),
     String(Vec<u8>),
+    /// One that no float equals. Not in [`crate::Edition::Level6`].
+    LargeInteger(Number),
 }
 
 /// The last of the matches that `KNN` has chosen so far. No farther one can be a result.
@@ -47,6 +52,7 @@ pub(crate) enum Order {
 #[derive(Debug)]
 pub struct Ranking {
     order: Order,
+    scorer: Scorer,
     offset: usize,
     count: usize,
     /// With `KNN`, so many matches are chosen by their distance before they are sorted.
@@ -66,13 +72,32 @@ impl Hit {
     }
 }
 
+impl SortValue {
+    /// They have the order of the values.
+    pub(crate) fn to_bytes(&self) -> Vec<u8> {
+        match self {
+            SortValue::String(string) => string.clone(),
+            SortValue::Number(float) => Number::of_float(*float).as_bytes().to_vec(),
+            SortValue::LargeInteger(number) => number.as_bytes().to_vec(),
+        }
+    }
+
+    fn compare(&self, other: &SortValue) -> Option<Ordering> {
+        match (self, other) {
+            (SortValue::String(a), SortValue::String(b)) => Some(a.cmp(b)),
+            (SortValue::Number(a), SortValue::Number(b)) => a.partial_cmp(b),
+            _ => Some(self.to_bytes().cmp(&other.to_bytes())),
+        }
+    }
+}
+
 impl Order {
     fn compare(self, a: &Hit, b: &Hit) -> Ordering {
         let ordering = match (self, &a.sort_value, &b.sort_value) {
             (Order::Score, ..) => b.score.partial_cmp(&a.score),
             (Order::Distance, ..) => a.distance.partial_cmp(&b.distance),
-            (Order::Ascending, Some(a), Some(b)) => a.partial_cmp(b),
-            (Order::Descending, Some(a), Some(b)) => b.partial_cmp(a),
+            (Order::Ascending, Some(a), Some(b)) => a.compare(b),
+            (Order::Descending, Some(a), Some(b)) => b.compare(a),
             // In both directions, documents without the field come last.
             (_, a, b) => Some(a.is_none().cmp(&b.is_none())),
         };
@@ -81,9 +106,14 @@ impl Order {
 }
 
 impl Ranking {
-    pub(crate) fn new(order: Order, page: std::ops::Range<usize>, nearest: Option<usize>) -> Self {
+    pub(crate) fn new(
+        order: Order,
+        scorer: Scorer,
+        page: std::ops::Range<usize>,
+        nearest: Option<usize>,
+    ) -> Ranking {
         let (offset, count) = (page.start, page.len());
-        Ranking { order, offset, count, nearest, horizon: None, hits: Vec::new(), bytes: 0 }
+        Ranking { order, scorer, offset, count, nearest, horizon: None, hits: Vec::new(), bytes: 0 }
     }
 
     pub(crate) fn within(self, horizon: Option<Horizon>) -> Ranking {
@@ -94,6 +124,12 @@ impl Ranking {
         self.nearest?;
         self.drop_surplus();
         self.horizon.clone()
+    }
+
+    /// No hit that follows this one can be on the page. Not for `KNN`.
+    pub(crate) fn last(&mut self) -> Option<&Hit> {
+        self.drop_surplus();
+        self.hits.get(self.capacity().checked_sub(1)?)
     }
 
     /// Whether a match is within the horizon.
@@ -127,7 +163,9 @@ impl Ranking {
     pub fn into_page(mut self) -> Vec<Hit> {
         self.drop_surplus();
         self.hits.sort_unstable_by(|a, b| self.order.compare(a, b));
-        self.hits.into_iter().skip(self.offset).take(self.count).collect()
+        let highest = self.hits.iter().map(|hit| hit.score).fold(0.0, f64::max);
+        let finish = |hit: Hit| Hit { score: self.scorer.finish(hit.score, highest), ..hit };
+        self.hits.into_iter().skip(self.offset).take(self.count).map(finish).collect()
     }
 
     /// The hits that can be on the page once all others are known, in any order.
@@ -136,7 +174,8 @@ impl Ranking {
         self.hits
     }
 
-    fn capacity(&self) -> usize {
+    /// The most hits that it needs.
+    pub(crate) fn capacity(&self) -> usize {
         self.nearest.unwrap_or(if self.count == 0 { 0 } else { self.offset + self.count })
     }
 

@@ -1,33 +1,34 @@
 //! A search: the arguments of `FT.SEARCH` after the name of its index.
 
-use crate::arguments::{Arguments, keyword, parse_weight};
+use crate::arguments::{Arguments, keyword};
 use crate::content::Returned;
 use crate::error::shown;
-use crate::fields::Fields;
 use crate::limits::{RESULTS_MAX, SEARCH_BYTES_MAX, TIMEOUT_DEFAULT, TIMEOUT_MAX};
-use crate::query::{Query, Settings};
+use crate::number::float_of;
+use crate::query::{Dialect, Query, Settings};
 use crate::ranking::Order;
-use crate::{Error, Hit, Kind, Ranking, Schema, SortValue, Statistics};
+use crate::score::Scorer;
+use crate::{Error, Kind, Number, Ranking, Schema, SortValue};
 use bytes::Bytes;
-use flotilla_types::{Key, Version};
+use flotilla_types::Feature;
 use std::ops::Range;
 use std::time::Duration;
 
 const PAGE_DEFAULT: Range<usize> = 0..10;
-/// Each of them selects BM25.
-const SCORERS: [&str; 8] = [
-    "BM25",
-    "BM25STD",
-    "BM25STD.NORM",
-    "BM25STD.TANH",
-    "TFIDF",
-    "TFIDF.DOCNORM",
-    "DISMAX",
-    "DOCSCORE",
-];
+
+/// All leaders must give the words of a search one meaning, so it follows the format level.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Edition {
+    /// Without [`Feature::RedisSearches`]: dialect 2 is the default, the statistics count only the
+    /// matches, nothing but words steers a score, and numbers are sorted as floats.
+    Level6,
+    #[default]
+    Current,
+}
 
 #[derive(Debug)]
 pub struct Search<'a> {
+    pub edition: Edition,
     pub timeout: Duration,
     pub shows_scores: bool,
     pub shows_sort_keys: bool,
@@ -36,14 +37,15 @@ pub struct Search<'a> {
     pub(crate) schema: &'a Schema,
     pub(crate) query: Query,
     pub(crate) returned: Returned,
-    pub(crate) sort_by: Option<Column>,
-    order: Order,
+    pub(crate) sort_by: Option<Property>,
+    pub(crate) order: Order,
+    scorer: Scorer,
     page: Range<usize>,
 }
 
 /// A value that a name in an option stands for.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Column {
+pub(crate) enum Property {
     /// A position in the schema.
     Field(usize),
     /// A position in the distances of the query.
@@ -53,7 +55,9 @@ pub(crate) enum Column {
 /// The options before their names are looked up.
 #[derive(Default)]
 struct Options<'a> {
+    edition: Edition,
     settings: Settings<'a>,
+    scorer: Scorer,
     page: Option<Range<usize>>,
     sort_by: Option<(&'a Bytes, Order)>,
     returned: Option<&'a [Bytes]>,
@@ -66,19 +70,27 @@ struct Options<'a> {
 impl<'a> Search<'a> {
     /// # Errors
     /// If the words are invalid, exceed a limit, or ask for a feature that is not supported.
-    pub fn parse(schema: &'a Schema, words: &[Bytes]) -> Result<Search<'a>, Error> {
+    pub fn parse(
+        schema: &'a Schema,
+        words: &[Bytes],
+        edition: Edition,
+    ) -> Result<Search<'a>, Error> {
         let mut arguments = Arguments::new(words);
         if arguments.bytes() > SEARCH_BYTES_MAX {
             return Err(Error::over_limit("the search", SEARCH_BYTES_MAX, "bytes"));
         }
         let text = arguments.value("FT.SEARCH")?;
-        let options = Options::parse(arguments)?;
+        let options = Options::parse(arguments, edition)?;
         let query = Query::parse(text, schema, &options.settings)?;
         let (sort_by, order) = match options.sort_by {
-            Some((name, order)) => (Some(sort_column(name, schema, &query)?), order),
+            Some((name, order)) => (Some(sort_property(name, schema, &query)?), order),
             None if query.nearest.is_some() => (None, Order::Distance),
             None => (None, Order::Score),
         };
+        let knows_highest_score = order == Order::Score || query.nearest.is_some();
+        if options.scorer == Scorer::Normalized && options.shows_scores && !knows_highest_score {
+            return Err(Error::unsupported("SCORER BM25STD.NORM with SORTBY"));
+        }
         let returned = match options.returned {
             _ if options.omits_content => Returned::Nothing,
             Some(words) => Returned::parse(words, schema, &query)?,
@@ -88,6 +100,7 @@ impl<'a> Search<'a> {
         let memory_bytes = Arguments::new(words).memory_bytes(options.settings.parameter_bytes())
             + 3 * query.expanded_bytes;
         Ok(Search {
+            edition,
             memory_bytes,
             timeout: options.timeout.unwrap_or(TIMEOUT_DEFAULT),
             shows_scores: options.shows_scores,
@@ -97,6 +110,7 @@ impl<'a> Search<'a> {
             returned,
             sort_by,
             order,
+            scorer: options.scorer,
             page: options.page.unwrap_or(PAGE_DEFAULT),
         })
     }
@@ -105,63 +119,81 @@ impl<'a> Search<'a> {
         !matches!(self.returned, Returned::Nothing)
     }
 
-    /// Whether the matches must be counted before they can be ranked.
+    /// Whether the documents must be counted before the matches can be ranked.
     pub fn needs_statistics(&self) -> bool {
-        let uses_scores = self.shows_scores || self.order == Order::Score;
-        uses_scores && self.query.has_text() && !self.page.is_empty()
+        let has_weight = |term: usize| self.query.terms[term].weight > 0.0;
+        self.needs_scores()
+            && self.scorer != Scorer::Document
+            && self.scored_terms().any(has_weight)
+    }
+
+    pub(crate) fn needs_scores(&self) -> bool {
+        (self.shows_scores || self.order == Order::Score) && !self.page.is_empty()
     }
 
     pub fn ranking(&self) -> Ranking {
         let nearest = self.query.nearest.map(|nearest| nearest.count);
-        Ranking::new(self.order, self.page.clone(), nearest)
+        Ranking::new(self.order, self.scorer, self.page.clone(), nearest)
     }
 
-    /// The document must match.
-    pub(crate) fn hit(
-        &self,
-        key: Key,
-        version: Version,
-        fields: &Fields,
-        statistics: &Statistics,
-    ) -> Hit {
-        let own_score = self.schema.score_field.as_ref().and_then(|location| {
-            parse_weight(&fields.document().shown_value(location)?).map(|score| score.min(1.0))
-        });
-        let mut score = own_score.unwrap_or(self.schema.score);
-        if self.needs_statistics() {
-            score *= statistics.score(&self.query.count_terms(fields));
+    /// The terms that the statistics count, as positions in the query.
+    pub(crate) fn scored_terms(&self) -> impl Iterator<Item = usize> {
+        self.query.scored_terms(self.edition)
+    }
+
+    /// The factor of a score, from that of its document.
+    pub(crate) fn factor(&self, own: f64) -> f64 {
+        if self.edition == Edition::Level6 { own.min(1.0) } else { own }
+    }
+
+    /// From the sort bytes of a field. `None` if they are invalid.
+    pub(crate) fn sort_value(&self, field: usize, bytes: Vec<u8>) -> Option<SortValue> {
+        if self.schema.fields[field].kind != Kind::Numeric {
+            return Some(SortValue::String(bytes));
         }
-        let distance_at = |position| self.query.distance(position, fields);
-        let distance = self.query.nearest.and_then(|nearest| distance_at(nearest.distance));
-        let sort_value = self.sort_by.and_then(|column| match column {
-            Column::Field(field) => fields.sort_value(field),
-            Column::Distance(position) => distance_at(position).map(SortValue::Number),
-        });
-        Hit { key, version, score, distance: distance.unwrap_or(0.0), sort_value }
+        if self.edition == Edition::Current
+            && let number = Number::decode(&bytes)?
+            && number.to_large_integer().is_some()
+        {
+            return Some(SortValue::LargeInteger(number));
+        }
+        Some(float_of(*bytes.first_chunk()?)).filter(|float| !float.is_nan()).map(SortValue::Number)
+    }
+
+    /// How many of the sort bytes of a field decide the order.
+    pub(crate) fn sort_bytes_max(&self, field: usize) -> usize {
+        match (&self.schema.fields[field].kind, self.edition) {
+            (Kind::Numeric, Edition::Level6) => size_of::<f64>(),
+            (Kind::Numeric, Edition::Current) => Number::BYTES,
+            _ => usize::MAX,
+        }
     }
 }
 
-impl Column {
-    pub(crate) fn named(name: &[u8], schema: &Schema, query: &Query) -> Option<Column> {
-        let distance = query.position_of_distance(name).map(Column::Distance);
-        distance.or_else(|| schema.position_of(name).map(Column::Field))
+impl Property {
+    pub(crate) fn named(name: &[u8], schema: &Schema, query: &Query) -> Option<Property> {
+        let distance = query.position_of_distance(name).map(Property::Distance);
+        distance.or_else(|| schema.position_of(name).map(Property::Field))
     }
 }
 
-fn sort_column(word: &[u8], schema: &Schema, query: &Query) -> Result<Column, Error> {
+fn sort_property(word: &[u8], schema: &Schema, query: &Query) -> Result<Property, Error> {
     let name = word.trim_prefix(b"@");
-    match Column::named(name, schema, query) {
-        Some(Column::Field(field)) if matches!(schema.fields[field].kind, Kind::Vector(_)) => {
+    match Property::named(name, schema, query) {
+        Some(Property::Field(field)) if matches!(schema.fields[field].kind, Kind::Vector(_)) => {
             Err(Error::new(format!("cannot sort by the vector `{}`: use KNN", shown(name))))
         }
-        Some(column) => Ok(column),
+        Some(property) => Ok(property),
         None => Err(Error::new(format!("Property `{}` not loaded nor in schema", shown(name)))),
     }
 }
 
 impl<'a> Options<'a> {
-    fn parse(mut arguments: Arguments<'a>) -> Result<Options<'a>, Error> {
-        let mut options = Options::default();
+    fn parse(mut arguments: Arguments<'a>, edition: Edition) -> Result<Options<'a>, Error> {
+        let mut options = Options { edition, ..Options::default() };
+        if edition == Edition::Current {
+            options.settings.dialect = Dialect::One;
+        }
         while let Some(word) = arguments.next() {
             options.parse_option(word, &mut arguments)?;
         }
@@ -195,9 +227,16 @@ impl<'a> Options<'a> {
             }
             "PARAMS" => self.settings.add_parameters(arguments.list(option)?)?,
             "SCORER" => {
-                let scorer = keyword(arguments.value(option)?);
-                if !SCORERS.contains(&scorer.as_str()) {
-                    return Err(Error::unsupported(format!("SCORER {scorer}")));
+                let scorer = match &*keyword(arguments.value(option)?) {
+                    "BM25" | "BM25STD" | "TFIDF" | "TFIDF.DOCNORM" => Scorer::Bm25,
+                    "BM25STD.NORM" => Scorer::Normalized,
+                    "BM25STD.TANH" => Scorer::Tanh,
+                    "DOCSCORE" => Scorer::Document,
+                    "DISMAX" if self.edition == Edition::Level6 => Scorer::Bm25,
+                    other => return Err(Error::unsupported(format!("SCORER {other}"))),
+                };
+                if self.edition == Edition::Current {
+                    self.scorer = scorer;
                 }
             }
             "TIMEOUT" => {
@@ -207,8 +246,12 @@ impl<'a> Options<'a> {
                 self.timeout = Some(if is_longest { TIMEOUT_MAX } else { timeout });
             }
             "DIALECT" => match arguments.count(option)? {
-                2 => {}
-                _ => return Err(Error::unsupported("a DIALECT other than 2")),
+                1 if self.edition == Edition::Level6 => {
+                    return Err(Error::new(Feature::RedisSearches.refusal("DIALECT 1")));
+                }
+                1 => self.settings.dialect = Dialect::One,
+                2 => self.settings.dialect = Dialect::Two,
+                _ => return Err(Error::unsupported("a DIALECT other than 1 and 2")),
             },
             "FILTER" | "GEOFILTER" | "INKEYS" | "INFIELDS" | "SLOP" | "INORDER" | "NOSTOPWORDS"
             | "HIGHLIGHT" | "SUMMARIZE" | "EXPANDER" | "EXPLAINSCORE" | "PAYLOAD"

@@ -1,21 +1,18 @@
-//! Divides text into words, and finds their stems.
+//! Divides text into words, and finds their stems. Any change needs new
+//! [`crate::entry::TERM_RULES`].
 
 use bytes::Bytes;
-use rust_stemmers::{Algorithm, Stemmer};
+use frostem::{Algorithm, Stemmer};
 use std::borrow::Cow;
 use std::collections::BTreeSet;
+use unicode_normalization::char::is_combining_mark;
+use unicode_normalization::{UnicodeNormalization, is_nfc};
+use unicode_properties::{GeneralCategoryGroup, UnicodeGeneralCategory};
 
-/// As in Redis, a shorter word is its own stem.
-const STEMMED_BYTES_MIN: usize = 4;
+/// As in Redis, a shorter word of a stored text is its own stem.
+const STORED_STEM_BYTES_MIN: usize = 4;
 /// Longer ones are not English, and the stemmer would copy them many times.
 const STEMMED_BYTES_MAX: usize = 128;
-
-/// The list that Redis documents, in order.
-const ENGLISH_STOPWORDS: [&str; 33] = [
-    "a", "an", "and", "are", "as", "at", "be", "but", "by", "for", "if", "in", "into", "is", "it",
-    "no", "not", "of", "on", "or", "such", "that", "the", "their", "then", "there", "these",
-    "they", "this", "to", "was", "will", "with",
-];
 
 /// The words that are left out of texts and queries.
 #[derive(Debug)]
@@ -24,50 +21,144 @@ pub(crate) enum Stopwords {
     Own(BTreeSet<String>),
 }
 
+/// What a character does in a text.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Effect {
+    Continues,
+    Separates,
+    /// Chinese and Japanese have no spaces, so each of their characters is a word.
+    StandsAlone,
+}
+
 impl Stopwords {
     pub(crate) fn of(words: &[Bytes]) -> Stopwords {
         Stopwords::Own(words.iter().map(|word| normalize(word)).collect())
     }
 
+    #[inline]
     pub(crate) fn contains(&self, word: &str) -> bool {
         match self {
-            Stopwords::English => ENGLISH_STOPWORDS.binary_search(&word).is_ok(),
+            // The list that Redis documents.
+            #[rustfmt::skip]
+            Stopwords::English => matches!(word,
+                "a" | "an" | "and" | "are" | "as" | "at" | "be" | "but" | "by" | "for" | "if" | "in"
+                | "into" | "is" | "it" | "no" | "not" | "of" | "on" | "or" | "such" | "that" | "the"
+                | "their" | "then" | "there" | "these" | "they" | "this" | "to" | "was" | "will"
+                | "with"
+            ),
             Stopwords::Own(words) => words.contains(word),
         }
     }
 }
 
-/// Whether the byte belongs to a word without a backslash before it.
-pub(crate) fn is_word_byte(byte: u8) -> bool {
+/// Whether the byte belongs to a name without a backslash before it.
+pub(crate) fn is_name_byte(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || byte == b'_' || !byte.is_ascii()
 }
 
-/// The length of the word at the start of `text`, with its backslashes.
-pub(crate) fn word_length(text: &[u8]) -> usize {
+/// The length of the name at the start of `text`, with its backslashes.
+pub(crate) fn name_length(text: &[u8]) -> usize {
     let mut length = 0;
     loop {
         match text[length..] {
             [b'\\', _, ..] => length += 2,
-            [byte, ..] if is_word_byte(byte) => length += 1,
+            [byte, ..] if is_name_byte(byte) => length += 1,
             _ => return length,
         }
     }
 }
 
-/// The word as a query must have it.
-pub(crate) fn escape(word: &[u8]) -> Vec<u8> {
-    let escaped = |byte: &u8| (!is_word_byte(*byte)).then_some(b'\\').into_iter().chain([*byte]);
-    word.iter().flat_map(escaped).collect()
+/// `None` unless the text begins with valid UTF-8.
+fn first_char(text: &[u8]) -> Option<char> {
+    text[..text.len().min(4)].utf8_chunks().next()?.valid().chars().next()
+}
+
+/// The effect and the length of the first character, with its backslash.
+#[inline]
+fn first_effect(text: &[u8]) -> Option<(Effect, usize)> {
+    Some(match *text {
+        [] => return None,
+        [b'\\', _, ..] => (Effect::Continues, 2),
+        [byte @ ..0x80, ..] if is_name_byte(byte) => (Effect::Continues, 1),
+        [..0x80, ..] => (Effect::Separates, 1),
+        _ => first_char(text).map_or((Effect::Continues, 1), |c| (effect_of(c), c.len_utf8())),
+    })
+}
+
+fn effect_of(character: char) -> Effect {
+    use GeneralCategoryGroup::{Punctuation, Separator};
+    match character {
+        // A line break, and the spaces without a width.
+        '\u{85}' | '\u{200b}' | '\u{feff}' => Effect::Separates,
+        _ if matches!(character.general_category_group(), Punctuation | Separator) => {
+            Effect::Separates
+        }
+        // Kana, and the ideographs.
+        '\u{3005}'..='\u{3007}'
+        | '\u{3041}'..='\u{30ff}'
+        | '\u{31f0}'..='\u{31ff}'
+        | '\u{3400}'..='\u{4dbf}'
+        | '\u{4e00}'..='\u{9fff}'
+        | '\u{f900}'..='\u{faff}'
+        | '\u{ff66}'..='\u{ff9f}'
+        | '\u{20000}'..='\u{3ffff}' => Effect::StandsAlone,
+        _ => Effect::Continues,
+    }
+}
+
+/// The length of the first character if it separates words, and otherwise 0.
+pub(crate) fn separator_length(text: &[u8]) -> usize {
+    match first_effect(text) {
+        Some((Effect::Separates, length)) => length,
+        _ => 0,
+    }
+}
+
+/// The length up to the first separator.
+pub(crate) fn run_length(text: &[u8]) -> usize {
+    let mut length = 0;
+    while let Some((Effect::Continues | Effect::StandsAlone, more)) = first_effect(&text[length..])
+    {
+        length += more;
+    }
+    length
+}
+
+/// Whether the word is a Chinese or Japanese character.
+pub(crate) fn stands_alone(word: &str) -> bool {
+    word.starts_with(|first: char| !first.is_ascii() && effect_of(first) == Effect::StandsAlone)
+}
+
+/// The text as a query must have it, so that no separator ends it.
+pub(crate) fn escape(mut text: &[u8]) -> Vec<u8> {
+    let mut escaped = Vec::with_capacity(text.len());
+    while let Some((byte, rest)) = text.split_first() {
+        if *byte == b'\\' || separator_length(text) > 0 {
+            escaped.push(b'\\');
+        }
+        escaped.push(*byte);
+        text = rest;
+    }
+    escaped
 }
 
 /// Replaces each backslash and the byte after it by that byte.
 pub(crate) fn unescape(text: &[u8]) -> Cow<'_, [u8]> {
+    remove_backslashes(text, |_| true)
+}
+
+/// For tags and parameters. As in Redis, only punctuation and white space have escapes.
+pub(crate) fn unescape_punctuation(text: &[u8]) -> Cow<'_, [u8]> {
+    remove_backslashes(text, |next| next.is_ascii_punctuation() || next.is_ascii_whitespace())
+}
+
+fn remove_backslashes(text: &[u8], is_escaped: impl Fn(&u8) -> bool) -> Cow<'_, [u8]> {
     if !text.contains(&b'\\') {
         return Cow::Borrowed(text);
     }
-    let mut bytes = text.iter().copied();
+    let mut bytes = text.iter().copied().peekable();
     let next = || match bytes.next()? {
-        b'\\' => bytes.next(),
+        b'\\' => bytes.next_if(&is_escaped).or(Some(b'\\')),
         byte => Some(byte),
     };
     Cow::Owned(std::iter::from_fn(next).collect())
@@ -79,7 +170,8 @@ pub(crate) fn normalize(word: &[u8]) -> String {
 
 /// The lower case of a Greek sigma depends on its place in the word, so a prefix would not match.
 fn fold(text: &str) -> String {
-    text.to_lowercase().replace('ς', "σ")
+    let lower = text.to_lowercase().replace('ς', "σ");
+    if is_nfc(&lower) { lower } else { lower.nfc().collect() }
 }
 
 /// Like [`normalize`], but bytes that are not UTF-8 stay distinct.
@@ -88,75 +180,69 @@ pub(crate) fn lower_case(text: &[u8]) -> Cow<'_, [u8]> {
         return Cow::Borrowed(text);
     }
     Cow::Owned(match str::from_utf8(text) {
-        Ok(text) => fold(text).into_bytes(),
-        Err(_) => text.to_ascii_lowercase(),
+        Ok(text) if !text.is_ascii() => fold(text).into_bytes(),
+        _ => text.to_ascii_lowercase(),
     })
 }
 
-/// The words of a text, in order and in lower case. One buffer has them all, so that they need
-/// little more memory than the text.
-#[derive(Debug, Default)]
-pub(crate) struct Words {
-    letters: String,
-    ends: Vec<u32>,
+/// The tag in NFC, and in lower case unless its case matters.
+pub(crate) fn normalize_tag(tag: &[u8], is_case_sensitive: bool) -> Cow<'_, [u8]> {
+    match str::from_utf8(tag) {
+        _ if !is_case_sensitive => lower_case(tag),
+        Ok(text) if !is_nfc(text) => Cow::Owned(String::from_iter(text.nfc()).into_bytes()),
+        _ => Cow::Borrowed(tag),
+    }
 }
 
-impl Words {
-    pub(crate) fn of(mut text: &[u8], stopwords: &Stopwords) -> Words {
-        let mut words = Words::default();
-        while !text.is_empty() {
-            let length = word_length(text);
-            if length > 0 {
-                words.push(&unescape(&text[..length]), stopwords);
+/// Visits the words in order, in lower case and NFC.
+#[inline]
+pub(crate) fn for_each_word<E>(
+    mut text: &[u8],
+    stopwords: &Stopwords,
+    mut visit: impl FnMut(&str) -> Result<(), E>,
+) -> Result<(), E> {
+    let mut word = String::new();
+    while let Some((effect, mut length)) = first_effect(text) {
+        match effect {
+            Effect::Separates => {
+                text = &text[length..];
+                continue;
             }
-            text = &text[length.max(1)..];
+            Effect::Continues => {
+                while let Some((Effect::Continues, more)) = first_effect(&text[length..]) {
+                    length += more;
+                }
+            }
+            Effect::StandsAlone => {
+                while let Some(mark) = first_char(&text[length..]).filter(|c| is_combining_mark(*c))
+                {
+                    length += mark.len_utf8();
+                }
+            }
         }
-        words
-    }
-
-    pub(crate) fn len(&self) -> usize {
-        self.ends.len()
-    }
-
-    /// Its memory.
-    pub(crate) fn bytes(&self) -> usize {
-        size_of::<Words>() + self.letters.len() + size_of_val(&self.ends[..])
-    }
-
-    pub(crate) fn iter(&self) -> impl Iterator<Item = &str> {
-        (0..self.len()).map(|position| self.get(position))
-    }
-
-    pub(crate) fn count_phrase(&self, phrase: &Words) -> usize {
-        let begins_at = |start: &usize| {
-            phrase.iter().enumerate().all(|(offset, word)| self.get(start + offset) == word)
-        };
-        (0..(self.len() + 1).saturating_sub(phrase.len())).filter(begins_at).count()
-    }
-
-    fn get(&self, position: usize) -> &str {
-        let start = position.checked_sub(1).map_or(0, |before| self.ends[before]);
-        &self.letters[start as usize..self.ends[position] as usize]
-    }
-
-    fn push(&mut self, word: &[u8], stopwords: &Stopwords) {
-        let start = self.letters.len();
-        if word.is_ascii() {
-            self.letters.extend(word.iter().map(|byte| char::from(byte.to_ascii_lowercase())));
+        let (spelled, rest) = text.split_at(length);
+        text = rest;
+        if spelled.iter().all(|byte| byte.is_ascii() && *byte != b'\\') {
+            word.clear();
+            word.extend(spelled.iter().map(|byte| char::from(byte.to_ascii_lowercase())));
         } else {
-            self.letters.push_str(&normalize(word));
+            word = normalize(&unescape(spelled));
         }
-        if stopwords.contains(&self.letters[start..]) {
-            self.letters.truncate(start);
-        } else {
-            self.ends.push(self.letters.len() as u32);
+        if !stopwords.contains(&word) {
+            visit(&word)?;
         }
     }
+    Ok(())
 }
 
-/// The stem begins with the same byte as the word.
+/// The stem of a query's word. It begins with the same byte.
 pub(crate) fn stem(word: &str) -> Cow<'_, str> {
-    let is_stemmed = (STEMMED_BYTES_MIN..=STEMMED_BYTES_MAX).contains(&word.len())
-        && word.starts_with(|first: char| first.is_alphabetic());
-    if is_stemmed { Stemmer::create(Algorithm::English).stem(word) } else { Cow::Borrowed(word) }
+    let is_stemmed =
+        word.len() <= STEMMED_BYTES_MAX && word.starts_with(|first: char| first.is_alphabetic());
+    if is_stemmed { Stemmer::new(Algorithm::English).stem(word) } else { Cow::Borrowed(word) }
+}
+
+/// Like [`stem`], for a word of a stored text.
+pub(crate) fn stored_stem(word: &str) -> Cow<'_, str> {
+    if word.len() < STORED_STEM_BYTES_MIN { Cow::Borrowed(word) } else { stem(word) }
 }

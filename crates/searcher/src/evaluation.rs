@@ -1,7 +1,7 @@
 //! Runs a search on all shards, step by step, and starts again until its result is exact.
 
 use crate::definitions::delete_if;
-use crate::views::{RETRY_PAUSE, Setback, View, Views, wrong_answer};
+use crate::views::{RETRY_PAUSE, Request, Setback, View, Views, wrong_answer};
 use crate::{Error, Index, Searcher};
 use bytes::Bytes;
 use flotilla_executor::{purge, write_timeout};
@@ -10,7 +10,7 @@ use flotilla_protocol::request::{Failure, FailureReason};
 use flotilla_protocol::search::HoldId;
 use flotilla_protocol::terms::Relief;
 use flotilla_search::{
-    Answer, Content, Hit, Output, Rejection, Scan, Scanned, Search, Statistics, Step,
+    Answer, Content, Edition, Hit, Output, Rejection, Scan, Scanned, Search, Statistics, Step,
 };
 use flotilla_types::{Instant, Key, Operation, Timestamp};
 use futures_util::future::join_all;
@@ -41,6 +41,13 @@ struct Evaluation<'a> {
     deadline: Cell<Instant>,
 }
 
+/// Whether the hits have the versions of their keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Versions {
+    Needed,
+    Needless,
+}
+
 pub struct Results {
     /// Over all pages.
     pub total: u64,
@@ -54,9 +61,9 @@ pub struct Counts {
     pub matches: u64,
     pub rejected: u64,
     pub rejection: Option<Rejection>,
-    /// Whether a shard still builds its rows, or has yet to begin.
+    /// Whether a shard still builds the index, or has yet to begin.
     pub is_backfilling: bool,
-    /// The keys that have rows.
+    /// The keys that have entries.
     indexed: u64,
 }
 
@@ -88,6 +95,7 @@ impl Searcher<'_> {
         index: &Index,
         words: &[Bytes],
         search: &Search<'_>,
+        versions: Versions,
     ) -> Result<Results, Error> {
         let evaluation = Evaluation::new(self, index, words, search);
         let requested_at = self.node.agreed_time();
@@ -95,7 +103,7 @@ impl Searcher<'_> {
             let hold = needs_hold.then(|| HoldId(self.random_number()));
             let mut views = evaluation.open(hold).await?;
             views.check().await?;
-            evaluation.collect(&views, requested_at).await
+            evaluation.collect(&views, requested_at, versions).await
         };
         evaluation.repeat(attempt).await
     }
@@ -103,7 +111,7 @@ impl Searcher<'_> {
     /// Sees each shard at its own moment, so it holds no writer.
     pub async fn count(&self, index: &Index) -> Result<Counts, Error> {
         let words = COUNT_ALL.map(Bytes::from);
-        let search = Search::parse(&index.schema, &words)?;
+        let search = self.parse(index, &words)?;
         let evaluation = Evaluation::new(self, index, &words, &search);
         let scan = || Scan { output: Output::Counts, ..Scan::default() };
         let attempt = async |_| {
@@ -121,7 +129,7 @@ impl Searcher<'_> {
     /// It is not atomic, and continues for as long as it makes progress.
     pub async fn delete_documents(&self, index: &Index, relief: Relief) -> Result<(), Error> {
         let words = FIND_ALL.map(Bytes::from);
-        let search = Search::parse(&index.schema, &words)?;
+        let search = self.parse(index, &words)?;
         let evaluation = Evaluation::new(self, index, &words, &search);
         let scan = || Scan { output: Output::Hits(Statistics::default()), ..Scan::default() };
         let delete = async |scanned: Scanned| {
@@ -151,7 +159,9 @@ impl<'a> Evaluation<'a> {
     }
 
     async fn open(&self, hold: Option<HoldId>) -> Result<Views<'a>, Setback> {
-        Views::open(&*self.searcher.node, self.index, self.words, self.deadline.get(), hold).await
+        let request =
+            Request { index: self.index, words: self.words, edition: self.search.edition };
+        Views::open(self.searcher, request, self.deadline.get(), hold).await
     }
 
     /// `attempt` learns whether it should hold back the writers.
@@ -213,10 +223,18 @@ impl<'a> Evaluation<'a> {
         }
     }
 
-    async fn collect(&self, views: &Views<'_>, time: Timestamp) -> Result<Results, Setback> {
+    async fn collect(
+        &self,
+        views: &Views<'_>,
+        time: Timestamp,
+        versions: Versions,
+    ) -> Result<Results, Setback> {
         let count_terms = || Scan { requested_at: time, ..Scan::default() };
         let statistics = RefCell::new(Statistics::default());
-        if self.search.needs_statistics() {
+        let is_current = self.search.edition == Edition::Current;
+        // The only shard counts and ranks in the same steps.
+        let is_alone = is_current && views.iter().count() == 1;
+        if self.search.needs_statistics() && !is_alone {
             let add = async |scanned: Scanned| {
                 statistics.borrow_mut().add(&scanned.statistics);
                 Ok(())
@@ -230,8 +248,14 @@ impl<'a> Evaluation<'a> {
         let contents = RefCell::new(BTreeMap::new());
         let content_bytes = Cell::new(0);
         let matches = Cell::new(0);
+        let output = if is_current {
+            let statistics = (!is_alone).then(|| statistics.take());
+            Output::Ranked { statistics, has_versions: versions == Versions::Needed }
+        } else {
+            Output::Hits(statistics.take())
+        };
         let find_hits = || Scan {
-            output: Output::Hits(statistics.borrow().clone()),
+            output: output.clone(),
             horizon: ranking.borrow_mut().horizon(),
             ..count_terms()
         };

@@ -13,12 +13,13 @@ mod evaluation;
 mod views;
 
 pub use definitions::{Access, Index};
-pub use evaluation::{Counts, Results};
+pub use evaluation::{Counts, Results, Versions};
 
 use bytes::Bytes;
 use flotilla_gateway::{Admission, Gateway, PendingResult, TypedRequest};
 use flotilla_protocol::request::{Failure, LARGE_REQUEST_BYTES};
-use flotilla_types::Rng;
+use flotilla_search::{Edition, Search};
+use flotilla_types::{Feature, Rng};
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -60,6 +61,13 @@ impl From<flotilla_search::Error> for Error {
 }
 
 impl Searcher<'_> {
+    /// Parses the words of `FT.SEARCH` with the meaning that all leaders give them.
+    pub fn parse<'s>(&self, index: &'s Index, words: &[Bytes]) -> Result<Search<'s>, Error> {
+        let is_current = self.node.allows(Feature::RedisSearches);
+        let edition = if is_current { Edition::Current } else { Edition::Level6 };
+        Ok(Search::parse(&index.schema, words, edition)?)
+    }
+
     fn submit<T>(
         &self,
         request: TypedRequest<T>,

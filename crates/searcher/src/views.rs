@@ -3,22 +3,28 @@
 //! The first round takes the views. The second begins when all have answered, and asks whether a
 //! write has affected the result since. If none has, all views were true between the rounds.
 
-use crate::{Error, Index};
+use crate::{Error, Index, Searcher};
 use bytes::Bytes;
 use flotilla_api::http::TIMEOUT_DEFAULT;
-use flotilla_gateway::{Gateway, PendingResult, TypedRequest, on_behalf_of, requests, timeout_at};
+use flotilla_gateway::{
+    Admission, Gateway, PendingResult, RequestPermit, TypedRequest, on_behalf_of, requests,
+    timeout_at,
+};
 use flotilla_protocol::request::{Failure, FailureReason};
 use flotilla_protocol::search::{HoldId, Scope, SearchRead, SearchReply, ViewId};
-use flotilla_search::{Answer, Step, Task, WantedPage};
+use flotilla_search::{Answer, Edition, LackingHash, Step, Task, WantedPage};
 use flotilla_types::{Instant, Key, Outcome, ShardId, Timestamp, planted_bug};
 use futures_util::future::try_join_all;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// After a failure, or a conflict in spite of a hold.
 pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(20);
 /// The pages that are fetched at once.
 const PAGES_MAX: usize = 64;
+/// A fetched page is in its task, and in the encoding of that.
+const PAGE_COPIES: usize = 2;
 
 /// Why a try has ended without a result.
 pub(crate) enum Setback {
@@ -37,11 +43,19 @@ impl From<Failure> for Setback {
     }
 }
 
+/// What each step of a search carries.
+#[derive(Clone, Copy)]
+pub(crate) struct Request<'a> {
+    pub(crate) index: &'a Index,
+    pub(crate) words: &'a [Bytes],
+    pub(crate) edition: Edition,
+}
+
 /// Dropping it closes the views, and ends the hold.
 pub(crate) struct Views<'a> {
     node: &'a dyn Gateway,
-    index: &'a Index,
-    search: &'a [Bytes],
+    admission: &'a Arc<Admission>,
+    request: Request<'a>,
     deadline: Instant,
     hold: Option<HoldId>,
     shards: Vec<View>,
@@ -68,12 +82,12 @@ impl View {
 impl<'a> Views<'a> {
     /// The first round. One shard needs no second one, and so no hold.
     pub(crate) async fn open(
-        node: &'a dyn Gateway,
-        index: &'a Index,
-        search: &'a [Bytes],
+        searcher: &'a Searcher<'a>,
+        request: Request<'a>,
         deadline: Instant,
         hold: Option<HoldId>,
     ) -> Result<Views<'a>, Setback> {
+        let (node, admission, index) = (&*searcher.node, searcher.admission, request.index);
         let prefixes = index.schema.distinct_prefixes();
         let view_of = |(shard, slots)| {
             let scope = Scope { slots, database: index.database, prefixes: prefixes.clone() };
@@ -81,7 +95,7 @@ impl<'a> Views<'a> {
         };
         let shards: Vec<View> = node.slots().iter().map(view_of).collect();
         let hold = hold.filter(|_| shards.len() > 1);
-        let mut views = Views { node, index, search, deadline, hold, shards };
+        let mut views = Views { node, admission, request, deadline, hold, shards };
         let lifetime_ms = deadline.saturating_since(node.now()).as_millis() as u32;
         let open = |view: &View| {
             let scope = view.scope.clone();
@@ -110,7 +124,7 @@ impl<'a> Views<'a> {
     /// The second round. It also checks that the index still exists, because a flush or
     /// `FT.DROPINDEX DD` deletes its documents one after the other.
     pub(crate) async fn check(&mut self) -> Result<(), Setback> {
-        let definition = self.send(requests::get(self.index.key()));
+        let definition = self.send(requests::get(self.request.index.key()));
         let mut needs_round = self.shards.len() > 1;
         planted_bug!(self.node, SearchInOneRound, needs_round = false);
         if needs_round {
@@ -132,7 +146,7 @@ impl<'a> Views<'a> {
                 view.checked_until = clock;
             }
         }
-        self.index.check_row(definition.await?.row).map_err(Setback::Final)
+        self.request.index.check_row(definition.await?.row).map_err(Setback::Final)
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &View> {
@@ -142,6 +156,7 @@ impl<'a> Views<'a> {
     /// Runs a step, with the pages that it needs from other shards.
     pub(crate) async fn run(&self, view: &View, step: Step) -> Result<Answer, Setback> {
         let mut task = self.task(step);
+        let mut page_memory = None;
         loop {
             let read = SearchRead::Evaluate { view: view.id(), task: task.encode() };
             let reply = match self.ask(view, read).await {
@@ -152,35 +167,58 @@ impl<'a> Views<'a> {
                 }
                 reply => reply?,
             };
-            match answer_of(reply)? {
-                Answer::NeedsPages(wanted) => self.fetch(&wanted, &mut task.pages).await?,
+            let (wanted, hash) = match answer_of(reply)? {
+                Answer::NeedsPages(pages) => (pages, None),
+                Answer::NeedsHash(LackingHash { key, version, pages }) => {
+                    (pages, Some((key, version)))
+                }
                 answer => return Ok(answer),
+            };
+            let memory = match &mut page_memory {
+                Some(memory) => memory,
+                None => page_memory.insert(self.admission.admit_bytes(0)?),
+            };
+            if self.fetch(&wanted, &mut task.pages, memory).await? {
+                continue;
             }
+            // Each write of a page changes the version of its hash.
+            let (key, version) = hash.ok_or(Setback::Conflict)?;
+            let row = self.send(requests::get(key.clone())).await?.row;
+            if row.is_none_or(|row| row.version != version) {
+                return Err(Setback::Conflict);
+            }
+            task.pages.insert(key, Bytes::new());
         }
     }
 
-    /// A page that has changed since the view is gone.
+    /// Returns false if a page is not the wanted one.
     async fn fetch(
         &self,
         wanted: &[WantedPage],
         pages: &mut BTreeMap<Key, Bytes>,
-    ) -> Result<(), Setback> {
+        memory: &mut RequestPermit,
+    ) -> Result<bool, Setback> {
         for wanted in wanted.chunks(PAGES_MAX) {
             let gets = wanted.iter().map(|page| self.send(requests::get(page.key.clone())));
             for (page, found) in wanted.iter().zip(try_join_all(gets).await?) {
-                let row = found.row.filter(|row| page.accepts(&row.value));
-                pages.insert(page.key.clone(), row.ok_or(Setback::Conflict)?.value);
+                let Some(row) = found.row.filter(|row| page.accepts(&row.value)) else {
+                    return Ok(false);
+                };
+                memory.grow(PAGE_COPIES * row.value.len())?;
+                pages.insert(page.key.clone(), row.value);
             }
         }
-        Ok(())
+        Ok(true)
     }
 
     fn task(&self, step: Step) -> Task {
+        let Request { index, words, edition } = self.request;
         Task {
-            index: self.index.id,
-            database: self.index.database,
-            definition: self.index.words.clone(),
-            search: self.search.to_vec(),
+            edition,
+            index: index.id,
+            database: index.database,
+            definition: index.words.clone(),
+            search: words.to_vec(),
             step,
             pages: BTreeMap::new(),
         }

@@ -219,8 +219,18 @@ crate::listed_enum! {
         SearchChecksOnlyNewValues,
         /// A write that replaces a value does not mark its key for the indexer.
         RewriteNotMarked,
-        /// The indexer leaves the terms of a key's earlier value.
-        StaleTermsKept,
+        /// The indexer leaves the entry of a key's earlier value.
+        OldEntryKept,
+        /// The indexer takes a key with a new deadline for unchanged.
+        DeadlineNotIndexed,
+        /// A merge of segments forgets the entries that were deleted since its start.
+        MergeForgetsDeletes,
+        /// A search trusts the entries of marked keys.
+        MarkedKeysNotHidden,
+        /// A search trusts the entries of keys that have expired.
+        ExpiredEntriesNotHidden,
+        /// A search trusts the entries of keys in other slots.
+        ForeignSlotsNotHidden,
         /// The store of one replica loses a row. Not a bug of the node, which must repair it.
         RowLost,
         /// A row of one replica and its checksum change. The node must repair this too.

@@ -17,6 +17,8 @@ pub enum Feature {
     BackupLimits,
     /// A new cluster stores its settings for Redis clients.
     ClientSettings,
+    /// Searches have dialect 1, scores from the whole index, and exact sort values.
+    RedisSearches,
 }
 
 impl Feature {
@@ -29,7 +31,8 @@ impl Feature {
             | Feature::OrderedPipelines
             | Feature::WaitedDepartures
             | Feature::BackupLimits
-            | Feature::ClientSettings => 7,
+            | Feature::ClientSettings
+            | Feature::RedisSearches => 7,
         }
     }
 

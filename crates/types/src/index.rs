@@ -28,7 +28,7 @@ pub struct IndexId(pub u128);
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct IndexScope {
     pub id: IndexId,
-    /// The version of the rules that turn a value into rows.
+    /// The version of the rules that turn a value into an entry.
     pub term_rules: u8,
     pub database: Space,
     pub name: Bytes,
@@ -55,7 +55,7 @@ pub struct Mark {
     pub bytes: u32,
 }
 
-/// Invariant: unless it is dropped, each key under its prefixes has the rows of its value, or is
+/// Invariant: unless it is dropped, each key under its prefixes has the entry of its value, or is
 /// marked, or the backfill has yet to reach it. The simulation's checker `index rows` verifies it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ShardIndex {
@@ -78,7 +78,7 @@ pub struct IndexProgress {
     pub stage: IndexStage,
     /// The marks before this position are handled.
     pub done: MarkCount,
-    /// On a low disk, only the deleted keys among so many marks have lost their rows.
+    /// On a low disk, only the deleted keys among so many marks have lost their entries.
     pub removals_done: u64,
     pub counts: IndexCounts,
 }
@@ -97,15 +97,15 @@ pub enum IndexStage {
     },
 }
 
-/// Each key with rows is in one of the first three.
+/// Each key with an entry is in one of the first two.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct IndexCounts {
     pub listed: u64,
     /// A value does not fit its field.
     pub rejected: u64,
-    /// It has no terms, so each search reads it.
-    pub unlisted: u64,
-    /// Of the lists, terms and vectors.
+    /// About the part of `bytes` that no live entry needs. Merges free it.
+    pub stale_bytes: u64,
+    /// Of all rows but the definition and the marks.
     pub bytes: u64,
 }
 
@@ -116,12 +116,13 @@ pub enum IndexPart {
     Definition = 0,
     /// `[position u64 BE]`: the marks that end there.
     Marks = 1,
-    Lists = 2,
-    Terms = 3,
+    Homes = 2,
+    Segments = 3,
     Vectors = 4,
+    Manifest = 5,
 }
 
-/// Repeated and late steps cost time, but change no result of a search.
+/// Repeated and late steps cost time, but have no effect.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub enum IndexStep {
     /// With the rows of their definitions.
@@ -186,6 +187,12 @@ impl MarkCount {
     }
 }
 
+impl IndexCounts {
+    pub fn entries(self) -> u64 {
+        self.listed.saturating_add(self.rejected)
+    }
+}
+
 impl Default for IndexStage {
     fn default() -> IndexStage {
         IndexStage::Backfill { after: None, keys: 0 }
@@ -200,7 +207,7 @@ impl IndexPart {
 
     /// What a row adds to [`IndexCounts::bytes`].
     pub fn counted_bytes(name: &[u8], value: &[u8]) -> u64 {
-        let is_counted = name.first().is_some_and(|part| *part >= IndexPart::Lists as u8);
+        let is_counted = name.first().is_some_and(|part| *part >= IndexPart::Homes as u8);
         if is_counted { (name.len() + value.len()) as u64 } else { 0 }
     }
 }
@@ -242,12 +249,15 @@ impl IndexStep {
         }
     }
 
+    /// Whether it adds an index or an entry. Other steps write rows only in order to free space.
     pub fn adds_rows(&self) -> bool {
         match self {
             IndexStep::Add(_) => true,
             IndexStep::Drop(_) => false,
             IndexStep::Update { updates, .. } => {
-                updates.iter().flat_map(|update| &update.rows).any(|(_, value)| value.is_some())
+                let is_home = |name: &[u8]| name.first() == Some(&(IndexPart::Homes as u8));
+                let mut rows = updates.iter().flat_map(|update| &update.rows);
+                rows.any(|(name, value)| value.is_some() && is_home(name))
             }
         }
     }

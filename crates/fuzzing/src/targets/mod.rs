@@ -33,6 +33,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "index_definition", run: search::definition, seeds: search::definition_seeds },
     Target { name: "search_query", run: search::query, seeds: search::query_seeds },
     Target { name: "search_hash", run: search::hash, seeds: search::hash_seeds },
+    Target { name: "search_segment", run: search::segment, seeds: search::segment_seeds },
     Target { name: "lua_script", run: lua::script, seeds: lua::script_seeds },
     Target { name: "lua_cjson", run: lua::cjson, seeds: lua::cjson_seeds },
     Target { name: "lua_cmsgpack", run: lua::cmsgpack, seeds: lua::cmsgpack_seeds },

@@ -1,10 +1,14 @@
-//! The definitions of indexes, and searches.
+//! The definitions of indexes, searches, and damaged segments.
 
 use bytes::Bytes;
-use flotilla_search::{Answer, Changes, Listing, Rows, Scan, Schema, Statistics, Step, Task};
-use flotilla_types::index::IndexId;
-use flotilla_types::{Key, KeyHead, KeyRange, Space, Stored, Tag, ValueType, Version};
+use flotilla_search::testing::MemoryShard;
+use flotilla_search::{
+    Answer, Changes, Definition, Edition, Output, Scale, Scan, Schema, Step, Task, Work, audit,
+};
+use flotilla_types::index::{IndexId, IndexPart};
+use flotilla_types::{Key, KeyHead, Space, Stored, Tag, Timestamp, ValueType, Version};
 use std::collections::BTreeMap;
+use std::sync::LazyLock;
 
 const DEFINITION: &str = "ON\nJSON\nPREFIX\n1\nd\nSCORE_FIELD\n$.n\nSCHEMA\n\
     $.t\nAS\nt\nTAG\nSEPARATOR\n,\nINDEXEMPTY\n$.n\nAS\nn\nNUMERIC\nINDEXMISSING\n\
@@ -12,55 +16,106 @@ const DEFINITION: &str = "ON\nJSON\nPREFIX\n1\nd\nSCORE_FIELD\n$.n\nSCHEMA\n\
     $.v\nAS\nv\nVECTOR\nFLAT\n6\nTYPE\nFLOAT32\nDIM\n1\nDISTANCE_METRIC\nCOSINE";
 const DOCUMENT: &str = r#"{"t":"a,B c","n":[1,2.5],"w":"Running foxes","g":"1,2","v":[0.5]}"#;
 
-/// A shard with one key.
-struct OneRow(Key, Stored);
-
-impl Rows for OneRow {
-    type Error = !;
-
-    fn get(&self, key: &Key) -> Result<Option<Stored>, !> {
-        Ok((*key == self.0).then(|| self.1.clone()))
-    }
-
-    fn list(&self, _: &[KeyRange], wanted: ValueType, _: usize) -> Result<Listing, !> {
-        let mut rows = vec![(self.0.clone(), self.1.clone())];
-        rows.retain(|(_, stored)| stored.head.tag.value_type == wanted);
-        Ok(Listing { rows, stopped_at: None })
-    }
-}
-
 /// Each line is a word.
 fn words(input: &[u8]) -> Vec<Bytes> {
     input.split(|byte| *byte == b'\n').map(Bytes::copy_from_slice).collect()
 }
 
-/// Runs each kind of step. All answers must survive their encoding.
+fn stored(tag: Tag, value: &[u8], deadline: Option<Timestamp>) -> Stored {
+    let head = KeyHead::of_value(Version(1), tag, value, deadline);
+    Stored { head, value: Bytes::copy_from_slice(value) }
+}
+
+fn task(definition: &[u8], search: &[u8], step: Step) -> Task {
+    Task {
+        edition: Edition::Current,
+        index: IndexId::default(),
+        database: Space::DEFAULT,
+        definition: words(definition),
+        search: words(search),
+        step,
+        pages: BTreeMap::new(),
+    }
+}
+
+fn ranked() -> Step {
+    let output = Output::Ranked { statistics: None, has_versions: true };
+    Step::Scan(Scan { output, checked_until: Timestamp(2), ..Scan::default() })
+}
+
+/// Runs each kind of step on one key, with and without an index. All answers must survive their
+/// encoding.
 fn run(definition: &[u8], search: &[u8], tag: Tag, value: &[u8]) {
     let key = Key::new("d").expect("a valid key");
-    let head = KeyHead::of_value(Version(1), tag, value, None);
-    let rows = OneRow(key.clone(), Stored { head, value: Bytes::copy_from_slice(value) });
-    let answer_to = |step| {
-        let task = Task {
-            index: IndexId::default(),
-            database: Space::DEFAULT,
-            definition: words(definition),
-            search: words(search),
-            step,
-            pages: BTreeMap::new(),
+    let mut shard = MemoryShard::of([(key.clone(), stored(tag, value, None))].into());
+    let is_valid =
+        Definition::new(IndexId(0), Space::DEFAULT, "i".into(), words(definition)).is_ok();
+    for has_index in [false, is_valid] {
+        if has_index {
+            shard.add_index(&words(definition));
+            shard.step(Work::All);
+        }
+        for step in [Step::Scan(Scan::default()), ranked(), Step::Load(vec![key.clone()])] {
+            let answer = task(definition, search, step).run(&shard, Changes::default());
+            let answer = answer.expect("memory is readable");
+            assert_eq!(Answer::decode(answer.encode()).as_ref(), Ok(&answer));
+        }
+    }
+}
+
+/// It has several segments, deleted entries, marks and an unfinished merge.
+static INDEXED: LazyLock<MemoryShard> = LazyLock::new(|| {
+    let mut shard = MemoryShard { scale: Scale(9), clock: Timestamp(1), ..MemoryShard::default() };
+    shard.add_index(&words(DEFINITION.as_bytes()));
+    let merge_row = [IndexPart::Manifest as u8, 1];
+    for number in 0.. {
+        let text = if number % 9 == 8 {
+            r#"{"n":"x"}"#.into()
+        } else {
+            DOCUMENT.replace('1', &(number % 80).to_string())
         };
-        let Ok(answer) = task.run(&rows, Changes::default());
-        assert_eq!(Answer::decode(answer.encode()).as_ref(), Ok(&answer));
-        answer
+        let deadline = (number % 7 == 0).then_some(Timestamp(number));
+        let value = stored(Tag::of(ValueType::Json), text.as_bytes(), deadline);
+        shard.write(Key::new(format!("d{}", number % 30)).expect("a valid key"), Some(value));
+        if number > 36 && shard.index_rows.contains_key(&merge_row[..]) {
+            break;
+        }
+        assert!(number < 1_000, "a merge takes several steps");
+        shard.step(Work::All);
+    }
+    shard
+});
+
+/// The first two bytes choose a row of the index, and the rest replaces its value.
+pub(super) fn segment(input: &[u8]) {
+    let Some((position, value)) = input.split_first_chunk() else { return };
+    let mut shard = INDEXED.clone();
+    let position = usize::from(u16::from_le_bytes(*position)) % shard.index_rows.len();
+    let row = shard.index_rows.values_mut().nth(position).expect("the position is a remainder");
+    *row = Bytes::copy_from_slice(value);
+    shard.scale = Scale::default();
+    for search in query_seeds() {
+        let answer = task(DEFINITION.as_bytes(), &search, ranked()).run(&shard, Changes::default());
+        answer.expect("memory is readable");
+    }
+    shard.with_all_keys(|all| audit(all)).expect("memory is readable");
+    for _ in 0..3 {
+        shard.step(Work::All);
+    }
+}
+
+pub(super) fn segment_seeds() -> Vec<Vec<u8>> {
+    // One seed for each part of an index, and for each part of a segment.
+    let kind_of = |name: &[u8]| match name[0] {
+        part if part == IndexPart::Segments as u8 => [&[part], &name[9..11]].concat(),
+        part if part == IndexPart::Manifest as u8 => name.to_vec(),
+        part => vec![part],
     };
-    let statistics = match answer_to(Step::Scan(Scan::default())) {
-        Answer::Scanned(scanned) => scanned.statistics,
-        _ => Statistics::default(),
-    };
-    answer_to(Step::Scan(Scan {
-        output: flotilla_search::Output::Hits(statistics),
-        ..Scan::default()
-    }));
-    answer_to(Step::Load(vec![key]));
+    let mut seeds = BTreeMap::new();
+    for ((name, value), position) in INDEXED.index_rows.iter().zip(0u16..) {
+        seeds.insert(kind_of(name), [&position.to_le_bytes(), &value[..]].concat());
+    }
+    seeds.into_values().collect()
 }
 
 pub(super) fn definition(input: &[u8]) {

@@ -24,7 +24,6 @@ pub struct Path {
     segments: Vec<Segment>,
     is_legacy: bool,
     patterns: usize,
-    is_revised: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -122,23 +121,6 @@ impl Segment {
     }
 }
 
-impl Operand {
-    fn segments(&self) -> &[Segment] {
-        match self {
-            Operand::Literal(_) => &[],
-            Operand::Current(segments) | Operand::Root(segments) => segments,
-        }
-    }
-
-    fn may_have_none(&self) -> bool {
-        !self.segments().is_empty()
-    }
-
-    fn may_have_several(&self) -> bool {
-        !self.segments().iter().all(Segment::is_static)
-    }
-}
-
 impl Path {
     /// # Errors
     /// If the text is not a path, or exceeds a limit.
@@ -154,12 +136,6 @@ impl Path {
     pub fn parse_stored(text: &[u8]) -> Result<Path, Error> {
         let kept = parse::path(text, Syntax::Level6)?;
         Ok(if text.contains(&b'\\') { Path::parse(text).unwrap_or(kept) } else { kept })
-    }
-
-    /// Whether release 0.7 can select other values with it: because of an escape, or a comparison
-    /// with a missing value or with several.
-    pub fn is_revised(&self) -> bool {
-        self.is_revised
     }
 
     pub fn is_legacy(&self) -> bool {

@@ -45,7 +45,7 @@ pub(super) fn path(text: &[u8], syntax: Syntax) -> Result<Path, Error> {
     let text = str::from_utf8(text)
         .map_err(|error| Error::PathSyntax { expected: "UTF-8", offset: error.valid_up_to() })?;
     let is_legacy = Path::is_legacy_text(text.as_bytes());
-    let mut parser = Parser { text, syntax, offset: 0, nesting: 0, patterns: 0, is_revised: false };
+    let mut parser = Parser { text, syntax, offset: 0, nesting: 0, patterns: 0 };
     let mut segments = Vec::new();
     if !is_legacy || text == "." {
         parser.offset = 1;
@@ -56,7 +56,7 @@ pub(super) fn path(text: &[u8], syntax: Syntax) -> Result<Path, Error> {
     if !parser.rest().is_empty() {
         return Err(parser.expected("`.` or `[`"));
     }
-    Ok(Path { segments, is_legacy, patterns: parser.patterns, is_revised: parser.is_revised })
+    Ok(Path { segments, is_legacy, patterns: parser.patterns })
 }
 
 struct Parser<'a> {
@@ -66,7 +66,6 @@ struct Parser<'a> {
     /// The filters, parentheses and negations that are open.
     nesting: usize,
     patterns: usize,
-    is_revised: bool,
 }
 
 impl<'a> Parser<'a> {
@@ -174,10 +173,7 @@ impl<'a> Parser<'a> {
             return Ok(BACKSLASH);
         }
         match json_escape(rest) {
-            Some(decoded) => {
-                self.is_revised = true;
-                Ok(decoded)
-            }
+            Some(decoded) => Ok(decoded),
             None if kind == Quoted::Pattern => Ok(BACKSLASH),
             None => Err(self.expected(r"an escape of JSON, or `\\` for a backslash,")),
         }
@@ -198,7 +194,6 @@ impl<'a> Parser<'a> {
         }
         let left = self.operand(Quoted::Text)?;
         if self.take_token("=~") {
-            self.is_revised |= left.may_have_several();
             return Ok(Filter::Matches(left, self.pattern()?));
         }
         let Some((_, comparison)) = COMPARISONS.into_iter().find(|(sign, _)| self.take(sign))
@@ -211,10 +206,6 @@ impl<'a> Parser<'a> {
             return Ok(Filter::Exists(left));
         };
         let right = self.operand(Quoted::Text)?;
-        self.is_revised |= left.may_have_several() || right.may_have_several();
-        if let Comparison::NotEqual = comparison {
-            self.is_revised |= left.may_have_none() || right.may_have_none();
-        }
         Ok(Filter::Compare(left, comparison, right))
     }
 
@@ -245,10 +236,7 @@ impl<'a> Parser<'a> {
                 Expression::compile(&text).map(Pattern::Fixed).ok_or(invalid)
             }
             Operand::Literal(_) if self.syntax == Syntax::Current => Err(invalid),
-            other => {
-                self.is_revised |= other.may_have_several();
-                Ok(Pattern::Selected(other))
-            }
+            other => Ok(Pattern::Selected(other)),
         }
     }
 

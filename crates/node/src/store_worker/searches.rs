@@ -1,28 +1,33 @@
 //! Runs the steps of searches and of the indexer on their views, on any thread.
 
-use crate::turn::effect::{IndexJob, SearchJob};
+use crate::turn::effect::{IndexJob, IndexTuning, SearchJob};
 use crate::turn::event::{Event, StoreEvent};
 use bytes::Bytes;
 use flotilla_protocol::request::{Failure, FailureReason, Reply};
 use flotilla_protocol::search::SearchReply;
 use flotilla_protocol::transaction::ShardReply;
-use flotilla_search::{Answer, IndexVisitor, Listing, Rows, Task, next_updates};
+use flotilla_search::{Answer, IndexVisitor, Listing, Rows, Scale, Task, Unreadable, next_updates};
 use flotilla_state_machine::ShardView;
 use flotilla_storage::store::StoreError;
 use flotilla_types::index::Indexes;
-use flotilla_types::{Key, KeyRange, PlantedFault, Stored, ValueType};
+use flotilla_types::{Key, KeyRange, PlantedFault, Slots, Stored, Timestamp, ValueType, Version};
 use std::cell::Cell;
 use std::ops::Range;
 
 pub struct ViewRows {
     view: ShardView,
-    fault: Option<PlantedFault>,
+    tuning: IndexTuning,
     rows_read: Cell<u64>,
+    /// The cause of the last [`Unreadable`].
+    failure: Cell<Option<StoreError>>,
+    /// The number of an index with an invalid row.
+    invalid_index: Cell<Option<u32>>,
 }
 
 impl ViewRows {
-    pub fn new(view: ShardView, fault: Option<PlantedFault>) -> ViewRows {
-        ViewRows { view, fault, rows_read: Cell::new(0) }
+    pub fn new(view: ShardView, tuning: IndexTuning) -> ViewRows {
+        let (rows_read, failure, invalid_index) = Default::default();
+        ViewRows { view, tuning, rows_read, failure, invalid_index }
     }
 
     /// Without the keys of other types that a listing has passed.
@@ -30,17 +35,27 @@ impl ViewRows {
         self.rows_read.get()
     }
 
+    /// The result of some work on these rows, with the cause of its failure.
+    pub fn explain<T>(&self, result: Result<T, Unreadable>) -> Result<T, StoreError> {
+        result.map_err(|Unreadable| self.failure.take().expect("only these rows are unreadable"))
+    }
+
     fn count(&self, rows: usize) {
         self.rows_read.update(|read| read + rows as u64);
+    }
+
+    fn keep_cause<T>(&self, result: Result<T, StoreError>) -> Result<T, Unreadable> {
+        result.map_err(|error| {
+            self.failure.set(Some(error));
+            Unreadable
+        })
     }
 }
 
 impl Rows for ViewRows {
-    type Error = StoreError;
-
-    fn get(&self, key: &Key) -> Result<Option<Stored>, StoreError> {
+    fn get(&self, key: &Key) -> Result<Option<Stored>, Unreadable> {
         self.count(1);
-        self.view.get(key)
+        self.keep_cause(self.view.get(key))
     }
 
     fn list(
@@ -48,24 +63,34 @@ impl Rows for ViewRows {
         ranges: &[KeyRange],
         value_type: ValueType,
         bytes_max: usize,
-    ) -> Result<Listing, StoreError> {
+    ) -> Result<Listing, Unreadable> {
         let mut rows = Vec::new();
-        let stopped_at = self.view.list(ranges, value_type, bytes_max, &mut rows)?;
+        let stopped_at =
+            self.keep_cause(self.view.list(ranges, value_type, bytes_max, &mut rows))?;
         self.count(rows.len());
         Ok(Listing { rows, stopped_at })
+    }
+
+    fn version(&self, key: &Key) -> Result<Option<Version>, Unreadable> {
+        self.count(1);
+        self.keep_cause(self.view.version(key))
     }
 
     fn indexes(&self) -> Indexes {
         self.view.indexes().clone()
     }
 
-    fn has_foreign_rows(&self) -> bool {
-        self.view.has_foreign_rows()
+    fn clock(&self) -> Timestamp {
+        self.view.clock()
     }
 
-    fn index_row(&self, number: u32, name: &[u8]) -> Result<Option<Bytes>, StoreError> {
+    fn own_slots(&self) -> Option<Slots> {
+        self.view.own_slots()
+    }
+
+    fn index_row(&self, number: u32, name: &[u8]) -> Result<Option<Bytes>, Unreadable> {
         self.count(1);
-        self.view.index_row(number, name)
+        self.keep_cause(self.view.index_row(number, name))
     }
 
     fn scan_index(
@@ -73,15 +98,23 @@ impl Rows for ViewRows {
         number: u32,
         names: Range<&[u8]>,
         visit: IndexVisitor<'_>,
-    ) -> Result<(), StoreError> {
-        self.view.scan_index(number, names, &mut |name, value| {
+    ) -> Result<(), Unreadable> {
+        self.keep_cause(self.view.scan_index(number, names, &mut |name, value| {
             self.count(1);
             visit(name, value)
-        })
+        }))
+    }
+
+    fn note_invalid_index(&self, number: u32) {
+        self.invalid_index.set(Some(number));
+    }
+
+    fn scale(&self) -> Scale {
+        self.tuning.scale
     }
 
     fn has_fault(&self, fault: PlantedFault) -> bool {
-        self.fault == Some(fault)
+        self.tuning.fault == Some(fault)
     }
 }
 
@@ -95,10 +128,10 @@ impl SearchJob {
 }
 
 pub(super) fn run(job: SearchJob, events: &mut Vec<Event>) -> Result<Reply, StoreError> {
-    let SearchJob { view, task, changes, fault, .. } = job;
-    let rows = ViewRows::new(view, fault);
+    let SearchJob { view, task, changes, tuning, .. } = job;
+    let rows = ViewRows::new(view, tuning);
     let answer = match Task::decode(task) {
-        Ok(task) => task.run(&rows, changes)?,
+        Ok(task) => rows.explain(task.run(&rows, changes))?,
         Err(error) => Answer::Refused(format!("the step of a search is invalid: {error}")),
     };
     if rows.rows_read() > 0 {
@@ -107,7 +140,8 @@ pub(super) fn run(job: SearchJob, events: &mut Vec<Event>) -> Result<Reply, Stor
     Ok(Reply::Shard(ShardReply::Search(SearchReply::Answer(answer.encode()))))
 }
 
-pub(super) fn index(IndexJob { view, work, fault, .. }: IndexJob) -> Result<Reply, StoreError> {
-    let updates = next_updates(&ViewRows::new(view.with_all_keys(), fault), work)?;
+pub(super) fn index(IndexJob { view, work, tuning, .. }: IndexJob) -> Result<Reply, StoreError> {
+    let rows = ViewRows::new(view.with_all_keys(), tuning);
+    let updates = rows.explain(next_updates(&rows, &|_| work))?;
     Ok(Reply::Shard(ShardReply::IndexUpdates(updates)))
 }

@@ -8,7 +8,7 @@ use flotilla_protocol::call::{CallJob, Question};
 use flotilla_protocol::message::PeerMessage;
 use flotilla_protocol::request::{LinkSecurity, Reply};
 use flotilla_protocol::transaction::ShardRead;
-use flotilla_search::{Changes, Work, Write};
+use flotilla_search::{Changes, Scale, Work, Write};
 use flotilla_state_machine::{
     GroupApply, PageJob, PageRead, RecoveryJob, ReplicaState, ScanJob, ShardView, ViewRead,
 };
@@ -78,6 +78,13 @@ pub struct SearchJob {
     /// An encoded [`flotilla_search::Task`].
     pub task: Bytes,
     pub changes: Changes,
+    pub tuning: IndexTuning,
+}
+
+/// What the simulation changes in searches and in the indexer.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct IndexTuning {
+    pub scale: Scale,
     pub fault: Option<PlantedFault>,
 }
 
@@ -87,7 +94,7 @@ pub struct IndexJob {
     pub to: ReplyTo,
     pub view: ShardView,
     pub work: Work,
-    pub fault: Option<PlantedFault>,
+    pub tuning: IndexTuning,
 }
 
 impl SearchJob {
@@ -96,10 +103,10 @@ impl SearchJob {
         view: &ShardView,
         task: &Bytes,
         changes: Changes,
-        fault: Option<PlantedFault>,
+        tuning: IndexTuning,
     ) -> Box<SearchJob> {
         let Waiter { to, expires, .. } = *waiter;
-        Box::new(SearchJob { to, expires, view: view.clone(), task: task.clone(), changes, fault })
+        Box::new(SearchJob { to, expires, view: view.clone(), task: task.clone(), changes, tuning })
     }
 
     /// Its memory while it waits for a thread.

@@ -1,13 +1,13 @@
-//! Index rows on a real state machine: searches have the same results with and without them.
+//! Indexes on a real state machine. Each search is compared with the oracle.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod shard;
 
 use bytes::Bytes;
-use flotilla_search::Work;
+use flotilla_search::{Scale, Work};
 use flotilla_storage::store::layout::{GENERATION_PREFIX_BYTES, RowKind};
-use flotilla_types::index::{IndexId, IndexPart, IndexStep};
+use flotilla_types::index::{IndexId, IndexPart, IndexScope, IndexStep};
 use flotilla_types::{Key, Mutation, ReplicaId, Rng};
 use shard::{ID, Shard, WITHOUT_ROWS, delete, findings, store, words};
 
@@ -20,9 +20,9 @@ fn pick<'a>(rng: &mut Rng, all: &[&'a str]) -> &'a str {
     rng.pick(all).unwrap()
 }
 
-/// Some tags differ only in case, or beyond the length of a term.
+/// Some tags differ only in case, or beyond the length of a cell.
 fn tag(rng: &mut Rng) -> String {
-    let start = [String::new(), "x".repeat(127), "x".repeat(130)];
+    let start = [String::new(), "x".repeat(254), "x".repeat(260)];
     format!("{}{}", rng.pick(&start).unwrap(), pick(rng, &["aa", "AA", "aab", "bb", "ba"]))
 }
 
@@ -64,7 +64,8 @@ fn any_search(rng: &mut Rng) -> Vec<Bytes> {
         0 => format!("{filter}=>[KNN {} @v $v]", rng.below(5)),
         _ => filter,
     };
-    let options = ["LIMIT 0 100", "LIMIT 0 0", "LIMIT 1 2 SORTBY n", "WITHSCORES", "VERBATIM"];
+    let options =
+        ["LIMIT 0 100", "LIMIT 0 0", "LIMIT 1 2 SORTBY n", "SORTBY t", "WITHSCORES", "VERBATIM"];
     search_for(&query, pick(rng, &options), [rng.below(4) as f32, 1.0])
 }
 
@@ -75,13 +76,6 @@ fn any_write(rng: &mut Rng) -> Mutation {
         1 => Mutation::put(Key::new(key).unwrap(), "a string"),
         _ => store(&key, &document(rng)),
     }
-}
-
-#[track_caller]
-fn assert_same_results(shard: &Shard, search: &[Bytes]) -> u64 {
-    let (found, rows_read) = shard.search(ID, search);
-    assert_eq!(found, shard.search(WITHOUT_ROWS, search).0, "{search:?}");
-    rows_read
 }
 
 fn numbered(count: u64) -> impl Iterator<Item = Mutation> {
@@ -106,6 +100,7 @@ fn generated_searches_agree_after_any_writes_late_steps_restarts_and_drops() {
     for seed in 0..12 {
         let rng = &mut Rng::new(seed);
         let mut shard = Shard::new(SCHEMA);
+        shard.scale = Scale([0, 8, 11][seed as usize % 3]);
         let mut steps = Vec::new();
         for _ in 0..150 {
             match rng.below(20) {
@@ -123,22 +118,23 @@ fn generated_searches_agree_after_any_writes_late_steps_restarts_and_drops() {
             shard.verify();
             assert_eq!(shard.count(ID).0, shard.count(WITHOUT_ROWS).0, "seed {seed}");
             for _ in 0..3 {
-                assert_same_results(&shard, &any_search(rng));
+                shard.search(ID, &any_search(rng));
             }
         }
     }
 }
 
 #[test]
-fn rows_read_do_not_grow_with_the_other_documents() {
+fn narrow_search_reads_a_few_rows_of_each_segment() {
     let rows_read = [1_000, 10_000].map(|count| {
         let shard = indexed(numbered(count));
         let queries = ["@t:{rare}", "@t:{usual} @n:[5 9]", "word7|word77", "-@t:{usual} word0"];
         let searches = queries.map(|query| search_for(query, "NOCONTENT", [0.0; 2]));
-        (searches.map(|search| assert_same_results(&shard, &search)), shard.count(ID).1)
+        (searches.map(|search| shard.search(ID, &search).1), shard.count(ID).1)
     });
-    assert_eq!(rows_read[0], rows_read[1]);
-    assert!(rows_read[0].0.iter().all(|rows| *rows < 100), "{rows_read:?}");
+    for (searches, count) in rows_read {
+        assert!(searches.iter().all(|rows| *rows < 60) && count < 10, "{rows_read:?}");
+    }
 }
 
 #[test]
@@ -151,7 +147,7 @@ fn searches_and_backfills_of_many_steps_find_each_document_once() {
     shard.write(numbered(6_000));
     shard.verify();
     for query in ["@n:[4000 7400]", "word2*", "*=>[KNN 7 @v $v]", "(-word1*)=>[KNN 7 @v $v]"] {
-        assert_same_results(&shard, &search_for(query, "LIMIT 0 30000 NOCONTENT", [500.0; 2]));
+        shard.search(ID, &search_for(query, "LIMIT 0 30000 NOCONTENT", [500.0; 2]));
     }
 }
 
@@ -159,17 +155,17 @@ fn searches_and_backfills_of_many_steps_find_each_document_once() {
 fn search_for_nearest_vectors_reads_few_documents() {
     let shard = indexed(numbered(10_000));
     for query in ["*=>[KNN 5 @v $v]", "(@t:{usual})=>[KNN 5 @v $v]", "@v:[VECTOR_RANGE 900 $v]"] {
-        let rows_read = assert_same_results(&shard, &search_for(query, "NOCONTENT", [500.0; 2]));
-        // The vectors, the terms that the planner counts, and the documents.
-        assert!((10_000..13_500).contains(&rows_read), "{query}: {rows_read}");
+        let (_, rows_read) = shard.search(ID, &search_for(query, "NOCONTENT", [500.0; 2]));
+        // The vectors, and the keys of the near ones.
+        assert!((10_000..10_500).contains(&rows_read), "{query}: {rows_read}");
     }
 }
 
 #[test]
 fn document_with_too_many_terms_has_few_rows_and_is_still_found() {
-    let text = Vec::from_iter((0..20_000).map(|n| format!("w{n}"))).join(" ");
+    let text = Vec::from_iter((0..60_000).map(|n| format!("w{n}"))).join(" ");
     let shard = indexed([store("d1", &format!(r#"{{"w":"{text}","v":[1,1]}}"#))]);
-    assert!(shard.index().1.state.progress.counts.bytes < 100);
+    assert!(shard.index().1.state.progress.counts.bytes < 500);
     for query in ["w19999", "*=>[KNN 1 @v $v]"] {
         assert_eq!(shard.search(ID, &search_for(query, "NOCONTENT", [0.0; 2])).0.total, 1);
     }
@@ -194,10 +190,11 @@ fn low_disk_frees_the_rows_of_deleted_keys_behind_other_marks() {
     let mut shard = indexed(numbered(100));
     shard.write([store("d-new", r#"{"t":"new"}"#)]);
     shard.write((0..100).map(|n| delete(&format!("d{n}"))));
-    let step = shard.next_step(Work::OnlyRemovals).unwrap();
-    assert!(!step.adds_rows());
-    shard.take(step);
-    assert_eq!((shard.state().indexes.bytes(), shard.next_step(Work::OnlyRemovals)), (0, None));
+    while let Some(step) = shard.next_step(Work::OnlyRemovals) {
+        assert!(!step.adds_rows());
+        shard.take(step);
+    }
+    assert!(shard.state().indexes.bytes() < 50, "only the manifest remains");
     assert_eq!(shard.search(ID, &words("@t:{new}")).0.total, 1);
     shard.catch_up(Work::All);
     assert_eq!(shard.index().1.lag().keys, 0);
@@ -268,13 +265,13 @@ fn check_finds_each_lost_row_of_an_index() {
         relative => relative.and_then(<[u8]>::first) == Some(&(RowKind::Index as u8)),
     };
     let checked = Vec::from_iter((0..rows.len()).filter(|at| is_checked(&rows[*at].0)));
-    assert_eq!(checked.len(), 8);
+    assert_eq!(checked.len(), 14);
     for lost in checked {
         assert!(!findings(&[&rows[..lost], &rows[lost + 1..]].concat()).is_empty(), "{lost}");
     }
 }
 
-/// Stores of format level 6 contain such rows. Other terms need a new `TERM_RULES`.
+/// Stores contain such rows. Any change needs new `TERM_RULES`.
 #[test]
 fn rows_keep_their_format() {
     assert_eq!(char::UNICODE_VERSION, (18, 0, 0), "the rows contain `TERM_RULES`");
@@ -287,19 +284,13 @@ fn rows_keep_their_format() {
     assert_eq!(String::from_iter(shard.rows().iter().filter_map(shown)), include_str!("rows.txt"));
 }
 
-/// Each release ignores the rows of the other one, because their rules differ.
 #[test]
-fn only_an_index_with_a_revised_path_leaves_the_rules_of_level_6() {
-    let rules_of_level_6 = Shard::new(SCHEMA).definition(ID).scope().term_rules;
-    for path in ["$.jobs[?(@.state!='done')].t", "$.jobs[?(@.*=='a')].t", r"$.jobs[0]['\u0074']"] {
-        let mut shard = Shard::new(&format!("{path} AS t TAG"));
-        let index = shard.definition(ID);
-        let mut scope = index.scope();
-        assert_ne!(scope.term_rules, rules_of_level_6, "{path}");
-        scope.term_rules = rules_of_level_6;
-        shard.take(IndexStep::Add(vec![(scope, index.encode())]));
-        shard.write([store("d1", r#"{"jobs":[{"id":1,"t":"a"}]}"#)]);
-        assert_eq!(shard.next_step(Work::All), None, "the indexer adds nothing to such rows");
-        assert_eq!(shard.search(ID, &words("@t:{a}")).0.total, 1, "{path}");
-    }
+fn index_with_the_rules_of_release_0_7_is_neither_read_nor_extended() {
+    let mut shard = Shard::new(SCHEMA);
+    let index = shard.definition(ID);
+    let scope = IndexScope { term_rules: 5, ..index.scope() };
+    shard.take(IndexStep::Add(vec![(scope, index.encode())]));
+    shard.write([store("d1", r#"{"t":"a"}"#)]);
+    assert_eq!(shard.next_step(Work::All), None);
+    assert_eq!(shard.search(ID, &words("@t:{a}")).0.total, 1);
 }

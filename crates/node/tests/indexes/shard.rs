@@ -2,12 +2,14 @@
 
 use bytes::Bytes;
 use flotilla_node::store_worker::ViewRows;
+use flotilla_node::turn::effect::IndexTuning;
 use flotilla_protocol::databases::DatabaseStep;
 use flotilla_protocol::restore::{RestoreState, RestoreStep};
 use flotilla_protocol::transaction::ShardWrite;
 use flotilla_protocol::watch::Position;
+use flotilla_search::oracle::{self, Found};
 use flotilla_search::{
-    Answer, Changes, Definition, Hit, Output, Scan, Search, Statistics, Step, Task, Work, audit,
+    Answer, Changes, Definition, Edition, Output, Scale, Scan, Step, Task, Work, audit,
     next_updates,
 };
 use flotilla_state_machine::maintenance::check::RowCheck;
@@ -31,12 +33,7 @@ pub(super) type Row = (Vec<u8>, Vec<u8>);
 pub(super) struct Shard {
     applier: Applier<SimulatedStore>,
     definition: Vec<Bytes>,
-}
-
-#[derive(Debug, PartialEq)]
-pub(super) struct Found {
-    pub(super) total: u64,
-    pub(super) hits: Vec<Hit>,
+    pub(super) scale: Scale,
 }
 
 pub(super) fn words(line: &str) -> Vec<Bytes> {
@@ -71,7 +68,7 @@ impl Shard {
         let members = Membership::of_voters([Member { replica: REPLICA.replica, node: NodeId(1) }]);
         applier.create(REPLICA, ReplicaState::new(members)).unwrap();
         let definition = words(&format!("ON JSON PREFIX 1 d SCHEMA {schema}"));
-        let mut shard = Shard { applier, definition };
+        let mut shard = Shard { applier, definition, scale: Scale::default() };
         shard.apply(|batch| batch.push_step(&ShardWrite::Database(DatabaseStep::Fence(0))));
         shard
     }
@@ -122,12 +119,13 @@ impl Shard {
     }
 
     fn view(&self) -> ViewRows {
-        ViewRows::new(self.applier.view_shard(REPLICA, Slots::ALL).unwrap().unwrap().unwrap(), None)
+        let view = self.applier.view_shard(REPLICA, Slots::ALL).unwrap().unwrap().unwrap();
+        ViewRows::new(view, IndexTuning { scale: self.scale, fault: None })
     }
 
     /// `None` if the indexer has nothing to do.
     pub(super) fn next_step(&self, work: Work) -> Option<IndexStep> {
-        let updates = next_updates(&self.view(), work).unwrap();
+        let updates = next_updates(&self.view(), &|_| work).unwrap();
         (!updates.is_empty()).then_some(IndexStep::Update { reader: REPLICA.replica, updates })
     }
 
@@ -172,68 +170,42 @@ impl Shard {
         assert_eq!(state.tally.unwrap().bytes[0], state.bytes + state.indexes.bytes());
     }
 
-    /// Takes the steps of a search as its client's node does. Also returns the rows that it read.
-    pub(super) fn search(&self, index: IndexId, words: &[Bytes]) -> (Found, u64) {
-        let schema = flotilla_search::Schema::parse(&self.definition).unwrap();
-        let search = Search::parse(&schema, words).unwrap();
-        let rows = self.view();
-        let mut statistics = Statistics::default();
-        if search.needs_statistics() {
-            self.scan(&rows, index, words, Scan::default(), |_, one| {
-                statistics.add(&one.statistics)
-            });
+    fn task(&self, index: IndexId, search: &[Bytes], output: Output) -> Task {
+        Task {
+            edition: Edition::Current,
+            index,
+            database: Space::DEFAULT,
+            definition: self.definition.clone(),
+            search: search.to_vec(),
+            step: Step::Scan(Scan { output, ..Scan::default() }),
+            pages: BTreeMap::new(),
         }
-        let mut ranking = search.ranking();
-        let mut matches = 0;
-        let scan = Scan { output: Output::Hits(statistics), ..Scan::default() };
-        self.scan(&rows, index, words, scan, |next, scanned| {
-            matches += scanned.matches;
-            for hit in scanned.hits {
-                ranking.add(hit);
-            }
-            next.horizon = ranking.horizon();
-        });
-        (Found { total: ranking.total(matches), hits: ranking.into_page() }, rows.rows_read())
+    }
+
+    /// The result must be that of the oracle. Also returns the rows that the search has read.
+    #[track_caller]
+    pub(super) fn search(&self, index: IndexId, words: &[Bytes]) -> (Found, u64) {
+        let task = self.task(index, words, Output::Statistics);
+        assert_eq!(oracle::compare(&self.view(), &task), Ok(true));
+        let rows = self.view();
+        (oracle::run_steps(&rows, &task, true).unwrap().unwrap(), rows.rows_read())
     }
 
     /// The documents and the rejected ones, whether one of those is named, and the rows read.
     pub(super) fn count(&self, index: IndexId) -> ((u64, u64, bool), u64) {
         let rows = self.view();
         let mut sums = (0, 0, false);
-        let scan = Scan { output: Output::Counts, ..Scan::default() };
-        self.scan(&rows, index, &words("* LIMIT 0 0"), scan, |_, one| {
-            sums = (sums.0 + one.matches, sums.1 + one.rejected, sums.2 || one.rejection.is_some());
-        });
-        (sums, rows.rows_read())
-    }
-
-    fn scan(
-        &self,
-        rows: &ViewRows,
-        index: IndexId,
-        search: &[Bytes],
-        mut scan: Scan,
-        mut add: impl FnMut(&mut Scan, flotilla_search::Scanned),
-    ) {
+        let mut task = self.task(index, &words("* LIMIT 0 0"), Output::Counts);
         for _ in 0..10_000 {
-            let task = Task {
-                index,
-                database: Space::DEFAULT,
-                definition: self.definition.clone(),
-                search: search.to_vec(),
-                step: Step::Scan(scan.clone()),
-                pages: BTreeMap::new(),
-            };
-            let answer = task.run(rows, Changes::default()).unwrap();
-            let Answer::Scanned(mut scanned) = Answer::decode(answer.encode()).unwrap() else {
-                panic!("{answer:?}")
-            };
-            scan.from = scanned.next.take();
-            add(&mut scan, *scanned);
-            if scan.from.is_none() {
-                return;
+            let answer = task.run(&rows, Changes::default()).unwrap();
+            let Answer::Scanned(one) = answer else { panic!("{answer:?}") };
+            sums = (sums.0 + one.matches, sums.1 + one.rejected, sums.2 || one.rejection.is_some());
+            if one.next.is_none() {
+                return (sums, rows.rows_read());
             }
+            task.step =
+                Step::Scan(Scan { from: one.next, output: Output::Counts, ..Scan::default() });
         }
-        panic!("the search does not end");
+        panic!("the count does not end");
     }
 }

@@ -9,8 +9,7 @@ use flotilla_api::http::TIMEOUT_DEFAULT;
 use flotilla_api::redis::{OUTCOME_UNKNOWN, Value};
 use flotilla_commands::{IndexAction, SearchCommand};
 use flotilla_gateway::RequestPermit;
-use flotilla_search::Search;
-use flotilla_searcher::{Access, Error, Index, Searcher};
+use flotilla_searcher::{Access, Error, Index, Searcher, Versions};
 
 impl Service {
     fn searcher(&self) -> Searcher<'_> {
@@ -60,9 +59,10 @@ impl Session<'_> {
             IndexAction::Search(words) => {
                 let (index, mut memory) =
                     self.load_index("ft.search", name, Access::Search).await?;
-                let search = Search::parse(&index.schema, &words).map_err(Value::error)?;
+                let search = searcher.parse(&index, &words).map_err(reply_of)?;
                 memory.grow(search.memory_bytes).map_err(|error| service.failure_reply(error))?;
-                let results = searcher.search(&index, &words, &search).await.map_err(reply_of)?;
+                let found = searcher.search(&index, &words, &search, Versions::Needless);
+                let results = found.await.map_err(reply_of)?;
                 service.admit_reply(replies::results(results, &search, self.protocol))
             }
             IndexAction::Info => {
@@ -71,8 +71,13 @@ impl Session<'_> {
                 Ok(replies::info(&index, counts, self.protocol))
             }
             IndexAction::Drop | IndexAction::DropWithDocuments => {
-                let (index, _memory) =
-                    self.load_index("ft.dropindex", name, Access::Change).await?;
+                let reply_of = |error| match error {
+                    // Redis OM for Node.js compares the whole text.
+                    Error::Absent(_) => Value::Error("Unknown Index name".to_owned()),
+                    error => reply_of(error),
+                };
+                let index = searcher.load(self.database, name).await.map_err(reply_of)?;
+                let _memory = self.admit_index("ft.dropindex", &index, Access::Change)?;
                 searcher.remove(&index).await.map_err(reply_of)?;
                 if action == IndexAction::DropWithDocuments {
                     self.delete_documents(&index).await?;

@@ -44,6 +44,9 @@ pub(super) fn results(results: Results, search: &Search, protocol: Protocol) -> 
 fn sort_key(value: Option<SortValue>) -> Value {
     match value {
         Some(SortValue::Number(number)) => Value::bulk(format_args!("#{}", format_double(number))),
+        Some(SortValue::LargeInteger(number)) => {
+            Value::bulk(format_args!("#{}", number.to_large_integer().unwrap_or_default()))
+        }
         Some(SortValue::String(string)) => Value::Bulk([b"$", &string[..]].concat().into()),
         None => Value::Null,
     }

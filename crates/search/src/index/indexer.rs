@@ -1,28 +1,35 @@
-//! Finds the next changes of a shard's index rows: for marked keys, backfills and dropped indexes.
+//! Finds the next changes of a shard's indexes: for marked keys, backfills, merges and drops.
 //!
 //! It reads one view, which must hide no key. A key that is written after the view has a later
 //! mark, so no update needs to check its keys.
 
 use super::IndexRows;
-use super::terms::{self, List, Terms};
-use crate::fields::Fields;
-use crate::rows::{Stop, read_document, value_bytes};
-use crate::{Listing, Rows, Schema};
+use super::changes::Changes;
+use super::manifest::{Manifest, encode};
+use super::merge::Merge;
+use super::policy::{self, Activity};
+use super::updater::Updater;
+use crate::entry::{Shape, TERM_RULES};
+use crate::meter::{Meter, ROW_COST};
+use crate::segment::Segment;
+use crate::stop::Stop;
+use crate::{Listing, Rows, Unreadable};
+use flotilla_types::Space;
 use flotilla_types::index::{IndexPart, IndexProgress, IndexStage, IndexUpdate};
-use flotilla_types::{Key, Stored, planted_bug};
-use std::collections::{BTreeMap, BTreeSet};
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Range};
 
-/// A step ends after reading and changing this much.
-const STEP_BYTES: usize = 1 << 20;
-/// Backfills may exceed a step by this much, so that busy writers do not keep them from ending.
-const BACKFILL_RESERVE_BYTES: usize = STEP_BYTES / 2;
-/// The cost of a key or a changed row, besides its bytes. Other writes wait for a step to apply.
-const ROW_BYTES: usize = 256;
-/// The cost of an index, which keeps a step of many indexes short.
-const INDEX_BYTES: usize = 4 << 10;
+/// The work of a step for keys. It also bounds the memory of their entries.
+const KEY_WORK: usize = 2 << 20;
+/// Backfills may exceed that by this much, so that busy writers do not keep them from ending.
+const BACKFILL_WORK: usize = KEY_WORK / 2;
+/// About a megabyte of output, which is more than the keys of a step cause.
+const MERGE_WORK: usize = 3 << 20;
+const SWEEP_WORK: usize = 2 << 20;
+/// The work for an index with changes, which keeps a step of many indexes short.
+const INDEX_COST: usize = 16 << 10;
 /// Marks and listed keys cost more when they are indexed than when they are read.
-const READ_BYTES_MAX: usize = STEP_BYTES / 4;
+const MARK_BYTES_MAX: usize = KEY_WORK / 16;
+const LISTED_BYTES_MAX: usize = KEY_WORK / 4;
 
 /// What the indexer may do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,255 +37,254 @@ pub enum Work {
     All,
     /// It stops at a hash that lacks pages, because a migration may still bring them.
     AwaitPages,
-    /// For a low disk.
+    /// For a low disk or a full quota.
     OnlyRemovals,
 }
 
-struct Indexer<'a, R> {
-    rows: IndexRows<'a, R>,
+/// All indexes of a step share them.
+struct Meters {
+    keys: Meter,
+    backfills: Meter,
+    merges: Meter,
+    sweeps: Meter,
+}
+
+struct Indexer<'a> {
+    index: IndexRows<'a>,
     work: Work,
+    meters: &'a Meters,
     progress: IndexProgress,
-    changes: Vec<(Vec<u8>, Option<Vec<u8>>)>,
-    /// The view has their old lists.
-    updated: BTreeSet<Key>,
-    bytes_left: usize,
-    /// All indexes of a step share it.
-    backfill_reserve: &'a mut usize,
+    changes: Changes<'a>,
 }
 
 /// The indexes that have waited longest come first. Empty if no progress is possible.
 ///
 /// # Errors
 /// If the rows cannot be read.
-pub fn next_updates<R: Rows>(rows: &R, work: Work) -> Result<Vec<IndexUpdate>, R::Error> {
+pub fn next_updates(
+    rows: &dyn Rows,
+    work_in: &dyn Fn(Space) -> Work,
+) -> Result<Vec<IndexUpdate>, Unreadable> {
+    let meter = |work| Meter::new(rows.scale().of(work));
+    let meters = Meters {
+        keys: meter(KEY_WORK),
+        backfills: meter(BACKFILL_WORK),
+        merges: meter(MERGE_WORK),
+        sweeps: meter(SWEEP_WORK),
+    };
     let indexes = rows.indexes();
-    let mut waiting: Vec<_> = indexes.iter().filter(|(_, index)| index.has_work()).collect();
+    let mut waiting = Vec::from_iter(indexes.iter());
     waiting.sort_by_key(|(_, index)| index.state.serial);
     let mut updates = Vec::new();
-    let mut bytes_left = STEP_BYTES;
-    let mut backfill_reserve = BACKFILL_RESERVE_BYTES;
     for (number, index) in waiting {
-        if bytes_left == 0 {
+        if meters.keys.is_spent() {
             break;
         }
+        let old = &index.state.progress;
+        let own_rows = IndexRows { rows, number, index };
         let mut indexer = Indexer {
-            rows: IndexRows { rows, number, index },
-            work,
-            progress: index.state.progress.clone(),
-            changes: Vec::new(),
-            updated: BTreeSet::new(),
-            bytes_left,
-            backfill_reserve: &mut backfill_reserve,
+            index: own_rows,
+            work: work_in(index.scope.database),
+            meters: &meters,
+            progress: old.clone(),
+            changes: Changes::new(own_rows),
         };
-        let progress = match indexer.run() {
-            Ok(true) => Some(indexer.progress),
-            Ok(false) => None,
-            Err(Stop::Rows(error)) => return Err(error),
-            // Its searches fail, or read the prefixes. The other indexes continue.
-            Err(_) => continue,
+        let (progress, rows) = match indexer.run() {
+            Ok(stays) => (stays.then_some(indexer.progress), indexer.changes.into_rows()),
+            Err(Stop::Unreadable) => return Err(Unreadable),
+            // The next review of the definitions adds the index again.
+            Err(_) => {
+                let stage = IndexStage::Dropped { from: Vec::new() };
+                (Some(IndexProgress { stage, ..old.clone() }), Vec::new())
+            }
         };
-        if progress.as_ref() != Some(&index.state.progress) {
-            bytes_left = indexer.bytes_left.saturating_sub(INDEX_BYTES);
-            let serial = index.state.serial;
-            updates.push(IndexUpdate { number, serial, progress, rows: indexer.changes });
+        if progress.as_ref() != Some(old) || !rows.is_empty() {
+            meters.keys.spend(INDEX_COST);
+            updates.push(IndexUpdate { number, serial: index.state.serial, progress, rows });
         }
     }
     Ok(updates)
 }
 
-/// `None` if it is a hash that lacks pages.
-pub(super) fn terms_of<R: Rows>(
-    rows: &R,
-    schema: &Schema,
-    key: &Key,
-    stored: &Stored,
-) -> Result<Option<Terms>, Stop<R::Error>> {
-    match read_document(rows, &BTreeMap::new(), key, stored.head.tag, &stored.value) {
-        Ok(document) => Ok(Some(Terms::of(key.as_bytes(), &Fields::new(schema, &document)))),
-        Err(Stop::NeedsPages(_)) => Ok(None),
-        Err(Stop::Refused(_)) => Ok(Some(Terms::unlisted())),
-        Err(stop) => Err(stop),
+impl Indexer<'_> {
+    /// Returns whether the index stays.
+    fn run(&mut self) -> Result<bool, Stop> {
+        let index = self.index.index;
+        if let IndexStage::Dropped { from } = &index.state.progress.stage {
+            let rest = self.sweep(&from[..]..&[u8::MAX])?;
+            self.progress.counts.bytes = self.changes.bytes();
+            let Some(from) = rest else { return Ok(false) };
+            self.progress.stage = IndexStage::Dropped { from };
+            return Ok(true);
+        }
+        if index.scope.term_rules != TERM_RULES {
+            return Ok(true);
+        }
+        let old_manifest = Manifest::read(&self.index, self.progress.counts)?;
+        let mut manifest = old_manifest.clone();
+        self.sweep_garbage(&mut manifest)?;
+        self.merge(&mut manifest)?;
+        if index.has_work() {
+            self.update_keys(&mut manifest)?;
+        }
+        if manifest != old_manifest {
+            manifest.drop_empty_segments();
+            self.changes.set(Manifest::ROW.into(), Some(encode(&manifest)))?;
+        }
+        self.progress.counts.bytes = self.changes.bytes();
+        self.progress.counts.stale_bytes = manifest.stale_bytes();
+        Ok(true)
+    }
+
+    /// Deletes rows of the view. Returns the first one that remains.
+    fn sweep(&mut self, names: Range<&[u8]>) -> Result<Option<Vec<u8>>, Stop> {
+        let meter = &self.meters.sweeps;
+        if meter.is_spent() {
+            return Ok(Some(names.start.to_vec()));
+        }
+        let mut rest = None;
+        self.index.scan(names, &mut |name, value| {
+            if meter.is_spent() {
+                rest = Some(name.to_vec());
+                return ControlFlow::Break(());
+            }
+            meter.spend(ROW_COST + name.len() + value.len() / 8);
+            self.changes.replace(name.to_vec(), Some(value), None);
+            ControlFlow::Continue(())
+        })?;
+        Ok(rest)
+    }
+
+    fn sweep_garbage(&mut self, manifest: &mut Manifest) -> Result<(), Stop> {
+        while let Some((number, bytes)) = manifest.garbage.last_mut() {
+            let names = Segment::rows_of(*number);
+            let bytes_before = self.changes.bytes();
+            if self.sweep(&names.start[..]..&names.end[..])?.is_some() {
+                *bytes = bytes.saturating_sub(bytes_before - self.changes.bytes());
+                break;
+            }
+            manifest.garbage.pop();
+        }
+        Ok(())
+    }
+
+    fn merge(&mut self, manifest: &mut Manifest) -> Result<(), Stop> {
+        let (rows, meter) = (self.index.rows, &self.meters.merges);
+        let activity = match self.work {
+            Work::OnlyRemovals => Activity::Full,
+            _ if self.index.index.has_work() => Activity::Writing,
+            _ => Activity::Idle,
+        };
+        while !meter.is_spent() {
+            let merge = if manifest.merging.is_empty() {
+                manifest.drop_empty_segments();
+                let run = policy::choose(&manifest.segments, activity, rows.scale());
+                let Some(run) = run else { break };
+                Merge::begin(manifest, run, rows.scale())
+            } else {
+                Merge::read(&self.changes)?
+            };
+            merge.advance(manifest, &mut self.changes, meter, rows)?;
+        }
+        Ok(())
+    }
+
+    fn update_keys(&mut self, manifest: &mut Manifest) -> Result<(), Stop> {
+        let schema = self.index.schema()?;
+        let shape = Shape::whole(&schema);
+        let Indexer { index, work, meters, progress, changes } = self;
+        let mut updater = Updater::new(*index, &schema, &shape, manifest, changes, progress.counts);
+        if *work == Work::OnlyRemovals {
+            follow_removals(*index, &mut updater, progress, &meters.keys)?;
+        } else {
+            updater.awaits_pages = *work == Work::AwaitPages;
+            follow_marks(*index, &mut updater, progress, &meters.keys)?;
+            backfill(*index, &mut updater, progress, &meters.keys)?;
+            if meters.keys.is_spent() {
+                backfill(*index, &mut updater, progress, &meters.backfills)?;
+            }
+        }
+        progress.counts = updater.finish(&meters.keys)?;
+        Ok(())
     }
 }
 
-impl<R: Rows> Indexer<'_, R> {
-    /// Returns whether the index stays.
-    fn run(&mut self) -> Result<bool, Stop<R::Error>> {
-        if let IndexStage::Dropped { from } = &self.rows.index.state.progress.stage {
-            return self.sweep(from);
-        }
-        let schema = self.rows.schema()?;
-        if self.rows.index.scope.term_rules != schema.term_rules() {
-            return Ok(true);
-        }
-        if self.work == Work::OnlyRemovals {
-            self.follow_removals(&schema)?;
-        } else {
-            self.follow_marks(&schema)?;
-            self.backfill(&schema)?;
-        }
-        Ok(true)
-    }
-
-    fn follow_marks(&mut self, schema: &Schema) -> Result<(), Stop<R::Error>> {
-        for (mark, ends_row) in self.rows.marks_after(self.progress.done.keys, READ_BYTES_MAX)? {
-            let key = self.rows.key(&mark.name)?;
-            if !self.updated.contains(&key) {
-                if self.bytes_left == 0 {
-                    break;
-                }
-                let stored = self.find(schema, &key)?;
-                if !self.update_key(schema, key, stored)? {
-                    break;
-                }
-            }
-            self.progress.done.add(&mark);
-            if ends_row {
-                self.changes.push((IndexPart::marks_row(self.progress.done.keys), None));
-            }
-        }
-        Ok(())
-    }
-
-    /// The marks stay, because the other keys among them keep their old rows.
-    fn follow_removals(&mut self, schema: &Schema) -> Result<(), Stop<R::Error>> {
-        let skipped = self.progress.done.keys.max(self.progress.removals_done);
-        let marks = self.rows.marks_after(skipped, READ_BYTES_MAX)?;
-        for (position, (mark, _)) in (skipped + 1..).zip(marks) {
-            let key = self.rows.key(&mark.name)?;
-            if !self.updated.contains(&key) && self.find(schema, &key)?.is_none() {
-                self.update_key(schema, key, None)?;
-            }
-            self.spend(ROW_BYTES + mark.name.len() + mark.bytes as usize);
-            self.progress.removals_done = position;
-            if self.bytes_left == 0 {
+fn follow_marks(
+    index: IndexRows,
+    updater: &mut Updater,
+    progress: &mut IndexProgress,
+    meter: &Meter,
+) -> Result<(), Stop> {
+    for (mark, ends_row) in index.marks_after(progress.done.keys, MARK_BYTES_MAX)? {
+        let key = index.key(&mark.name)?;
+        if !updater.has(&key) {
+            let is_updated = !meter.is_spent() && {
+                let stored = index.find(&key)?;
+                updater.update(key, stored, meter)?
+            };
+            if !is_updated {
                 break;
             }
         }
-        Ok(())
-    }
-
-    fn backfill(&mut self, schema: &Schema) -> Result<(), Stop<R::Error>> {
-        let IndexStage::Backfill { after, mut keys } = self.progress.stage.clone() else {
-            return Ok(());
-        };
-        if self.bytes_left < *self.backfill_reserve {
-            self.bytes_left = std::mem::take(self.backfill_reserve);
+        progress.done.add(&mark);
+        if ends_row {
+            updater.delete_marks(IndexPart::marks_row(progress.done.keys));
         }
-        let ranges = schema.ranges_after(self.rows.index.scope.database, after.as_ref());
-        let listed = self.rows.rows.list(&ranges, schema.value_type, READ_BYTES_MAX);
-        let Listing { rows, stopped_at } = listed.map_err(Stop::Rows)?;
-        for (key, stored) in rows {
-            let is_updated = self.updated.contains(&key)
-                || self.bytes_left > 0 && self.update_key(schema, key.clone(), Some(stored))?;
-            if !is_updated {
-                return Ok(());
-            }
-            keys += 1;
-            self.progress.stage = IndexStage::Backfill { after: Some(key), keys };
+    }
+    Ok(())
+}
+
+/// The marks stay, because the other keys among them keep their old entries.
+fn follow_removals(
+    index: IndexRows,
+    updater: &mut Updater,
+    progress: &mut IndexProgress,
+    meter: &Meter,
+) -> Result<(), Stop> {
+    let skipped = progress.done.keys.max(progress.removals_done);
+    for (position, (mark, _)) in (skipped + 1..).zip(index.marks_after(skipped, MARK_BYTES_MAX)?) {
+        let key = index.key(&mark.name)?;
+        if !updater.has(&key) && index.find(&key)?.is_none() {
+            updater.update(key, None, meter)?;
         }
-        self.progress.stage = match stopped_at {
-            Some(last) => {
-                self.spend(READ_BYTES_MAX);
-                IndexStage::Backfill { after: Some(last), keys }
-            }
-            None => IndexStage::Complete,
-        };
-        Ok(())
-    }
-
-    /// Returns whether rows remain.
-    fn sweep(&mut self, from: &[u8]) -> Result<bool, Stop<R::Error>> {
-        let IndexRows { rows, number, index } = self.rows;
-        let mut has_more = false;
-        IndexRows { rows, number, index }.scan(from..&[u8::MAX], &mut |name, value| {
-            if self.bytes_left == 0 {
-                has_more = true;
-                self.progress.stage = IndexStage::Dropped { from: name.to_vec() };
-                return ControlFlow::Break(());
-            }
-            self.spend(value.len());
-            self.change(name.to_vec(), Some(value), None);
-            ControlFlow::Continue(())
-        })?;
-        Ok(has_more)
-    }
-
-    /// `None` unless it has the type of the index.
-    fn find(&self, schema: &Schema, key: &Key) -> Result<Option<Stored>, Stop<R::Error>> {
-        let stored = self.rows.rows.get(key).map_err(Stop::Rows)?;
-        Ok(stored.filter(|stored| stored.head.tag.value_type == schema.value_type))
-    }
-
-    /// Returns false if the key must wait.
-    fn update_key(
-        &mut self,
-        schema: &Schema,
-        key: Key,
-        stored: Option<Stored>,
-    ) -> Result<bool, Stop<R::Error>> {
-        let mut new = None;
-        if let Some(stored) = stored {
-            new = match terms_of(self.rows.rows, schema, &key, &stored)? {
-                None if self.work == Work::AwaitPages => return Ok(false),
-                terms => Some(terms.unwrap_or_else(Terms::unlisted)),
-            };
-            self.spend(value_bytes(stored.head.tag, &stored.value));
+        meter.spend(ROW_COST + mark.name.len() + mark.bytes as usize);
+        progress.removals_done = position;
+        if meter.is_spent() {
+            break;
         }
-        self.spend(ROW_BYTES + key.as_bytes().len());
-        self.replace_rows(key.as_bytes(), new)?;
-        self.updated.insert(key);
-        Ok(true)
     }
+    Ok(())
+}
 
-    fn replace_rows(&mut self, key: &[u8], new: Option<Terms>) -> Result<(), Stop<R::Error>> {
-        let old_list = self.rows.list_of(key)?;
-        let new_list = new.as_ref().map(Terms::list);
-        let is_same_list =
-            old_list.as_ref().map(|old| &old.0) == new_list.as_ref().map(|new| &new.0);
-        if is_same_list && !old_list.iter().flat_map(List::terms).any(terms::is_vector) {
+fn backfill(
+    index: IndexRows,
+    updater: &mut Updater,
+    progress: &mut IndexProgress,
+    meter: &Meter,
+) -> Result<(), Stop> {
+    let IndexStage::Backfill { after, mut keys } = progress.stage.clone() else { return Ok(()) };
+    if meter.is_spent() {
+        return Ok(());
+    }
+    let schema = updater.schema();
+    let ranges = schema.ranges_after(index.index.scope.database, after.as_ref());
+    let bytes_max = index.rows.scale().of(LISTED_BYTES_MAX);
+    let Listing { rows, stopped_at } = index.rows.list(&ranges, schema.value_type, bytes_max)?;
+    for (key, stored) in rows {
+        let is_updated = updater.has(&key)
+            || !meter.is_spent() && updater.update(key.clone(), Some(stored), meter)?;
+        if !is_updated {
             return Ok(());
         }
-        let mut new = new.unwrap_or_default().0;
-        for term in old_list.iter().flat_map(List::terms) {
-            let row = terms::term_row(term, key);
-            let old = if terms::is_vector(term) { self.rows.get(&row)? } else { None };
-            let value = new.remove(term);
-            planted_bug!(self.rows.rows, StaleTermsKept, {
-                if value.is_none() && new_list.is_some() {
-                    continue;
-                }
-            });
-            self.change(row, Some(&old.unwrap_or_default()), value);
-        }
-        for (term, value) in new {
-            self.change(terms::term_row(&term, key), None, Some(value));
-        }
-        if let Some(old) = &old_list {
-            let count = old.count_in(&mut self.progress.counts);
-            *count = count.saturating_sub(1);
-        }
-        if let Some(new) = &new_list {
-            *new.count_in(&mut self.progress.counts) += 1;
-        }
-        let old = old_list.as_ref().map(|list| &list.0[..]);
-        self.change(terms::list_row(key), old, new_list.map(|list| list.0.into()));
-        Ok(())
+        keys += 1;
+        progress.stage = IndexStage::Backfill { after: Some(key), keys };
     }
-
-    fn change(&mut self, name: Vec<u8>, old: Option<&[u8]>, new: Option<Vec<u8>>) {
-        if old == new.as_deref() {
-            return;
+    progress.stage = match stopped_at {
+        Some(last) => {
+            meter.spend(bytes_max);
+            IndexStage::Backfill { after: Some(last), keys }
         }
-        let bytes_of =
-            |value: Option<&[u8]>| value.map_or(0, |value| IndexPart::counted_bytes(&name, value));
-        let bytes = &mut self.progress.counts.bytes;
-        *bytes = (*bytes + bytes_of(new.as_deref())).saturating_sub(bytes_of(old));
-        self.spend(ROW_BYTES + name.len() + new.as_ref().map_or(0, Vec::len));
-        self.changes.push((name, new));
-    }
-
-    fn spend(&mut self, bytes: usize) {
-        self.bytes_left = self.bytes_left.saturating_sub(bytes);
-    }
+        None => IndexStage::Complete,
+    };
+    Ok(())
 }

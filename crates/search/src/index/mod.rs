@@ -1,77 +1,77 @@
-//! The rows of an index in one shard (decision 113). They only propose candidates, so a search has
-//! the same result without them.
+//! The rows of an index in one shard (decision 113).
+//!
+//! Invariant: after the backfill, each key is marked, or has exactly one live entry, made from its
+//! present value and deadline. An absent key is marked, or has none.
 //!
 //! | Module | Content |
 //! |---|---|
-//! | `terms` | the rows that a hash or document gets |
-//! | `indexer` | the next changes of those rows, for marked keys and backfills |
-//! | `plan` | the rows that a search reads |
-//! | `audit` | compares all rows with their keys, for tests |
+//! | `manifest` | the list of segments, and the way from a key to its entry |
+//! | `indexer`, `changes` | the next step of a shard's indexes; the rows that it changes |
+//! | `updater` | replaces the entries of keys |
+//! | `policy`, `merge` | chooses segments to merge; merges them |
+//! | `audit` | verifies the invariant |
 
 mod audit;
+mod changes;
 mod indexer;
-pub(crate) mod plan;
-pub(crate) mod terms;
+mod manifest;
+mod merge;
+mod policy;
+mod updater;
 
 pub use audit::audit;
 pub use indexer::{Work, next_updates};
+pub(crate) use manifest::{Home, Manifest};
 
-use crate::rows::{IndexVisitor, Stop};
-use crate::{Definition, Error, Rows, Schema};
+use crate::rows::{self, IndexVisitor};
+use crate::segment::Source;
+use crate::stop::{Stop, Valid};
+use crate::{Definition, Rows, Schema};
 use bytes::Bytes;
-use flotilla_types::Key;
 use flotilla_types::index::{IndexPart, Mark, ShardIndex};
+use flotilla_types::{Key, Stored};
 use std::collections::BTreeSet;
 use std::ops::{ControlFlow, Range};
-use terms::List;
 
-pub(crate) struct IndexRows<'a, R> {
-    pub(crate) rows: &'a R,
+#[derive(Clone, Copy)]
+pub(crate) struct IndexRows<'a> {
+    pub(crate) rows: &'a dyn Rows,
     pub(crate) number: u32,
     pub(crate) index: &'a ShardIndex,
 }
 
 /// A mark, and whether it is the last one in its row.
-pub(crate) type PlacedMark = (Mark, bool);
+type PlacedMark = (Mark, bool);
 
-fn invalid<E>() -> Stop<E> {
-    Error::new("a row of the index is invalid: drop the index, and create it again").into()
+impl Source for IndexRows<'_> {
+    fn get(&self, name: &[u8]) -> Result<Option<Bytes>, Stop> {
+        Ok(self.rows.index_row(self.number, name)?)
+    }
 }
 
-impl<R: Rows> IndexRows<'_, R> {
-    pub(crate) fn get(&self, name: &[u8]) -> Result<Option<Bytes>, Stop<R::Error>> {
-        self.rows.index_row(self.number, name).map_err(Stop::Rows)
+impl IndexRows<'_> {
+    pub(crate) fn scan(&self, names: Range<&[u8]>, visit: IndexVisitor<'_>) -> Result<(), Stop> {
+        Ok(self.rows.scan_index(self.number, names, visit)?)
     }
 
-    pub(crate) fn scan(
-        &self,
-        names: Range<&[u8]>,
-        visit: IndexVisitor<'_>,
-    ) -> Result<(), Stop<R::Error>> {
-        self.rows.scan_index(self.number, names, visit).map_err(Stop::Rows)
+    fn key(&self, name: &[u8]) -> Result<Key, Stop> {
+        Key::in_space(self.index.scope.database, name.to_vec()).ok().valid()
     }
 
-    pub(crate) fn key(&self, name: &[u8]) -> Result<Key, Stop<R::Error>> {
-        Key::in_space(self.index.scope.database, name.to_vec()).map_err(|_| invalid())
+    /// `None` unless it has the type of the index.
+    fn find(&self, key: &Key) -> Result<Option<Stored>, Stop> {
+        Ok(rows::find(self.rows, key, self.index.scope.value_type())?)
     }
 
-    /// `None` if the key has no rows.
-    pub(crate) fn list_of(&self, name: &[u8]) -> Result<Option<List>, Stop<R::Error>> {
-        Ok(self.get(&terms::list_row(name))?.map(List))
-    }
-
-    pub(crate) fn schema(&self) -> Result<Schema, Stop<R::Error>> {
+    fn schema(&self) -> Result<Schema, Stop> {
         let scope = &self.index.scope;
-        let row = self.get(&[IndexPart::Definition as u8])?.ok_or_else(invalid)?;
-        Ok(Definition::decode(&Definition::key_of(scope.database, &scope.name), row)?.schema)
+        let row = self.get(&[IndexPart::Definition as u8])?.valid()?;
+        let key = Definition::key_of(scope.database, &scope.name);
+        Ok(Definition::decode(&key, row).ok().valid()?.schema)
     }
 
     /// The marks after the first `skipped` ones. It stops after reading `bytes_max` bytes.
-    pub(crate) fn marks_after(
-        &self,
-        skipped: u64,
-        bytes_max: usize,
-    ) -> Result<Vec<PlacedMark>, Stop<R::Error>> {
+    fn marks_after(&self, skipped: u64, bytes_max: usize) -> Result<Vec<PlacedMark>, Stop> {
         let mut marks = Vec::new();
         if skipped >= self.index.state.marked.keys {
             return Ok(marks);
@@ -92,11 +92,15 @@ impl<R: Rows> IndexRows<'_, R> {
             if bytes < bytes_max { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         })?;
         let has_all = skipped + marks.len() as u64 == self.index.state.marked.keys;
-        if is_valid && (has_all || bytes >= bytes_max) { Ok(marks) } else { Err(invalid()) }
+        if is_valid && (has_all || bytes >= bytes_max) {
+            Ok(marks)
+        } else {
+            Err(Stop::InvalidIndex)
+        }
     }
 
-    /// The names of the keys whose rows may be out of date.
-    pub(crate) fn marked_keys(&self) -> Result<BTreeSet<Bytes>, Stop<R::Error>> {
+    /// The names of the keys whose entries may be out of date.
+    pub(crate) fn marked_keys(&self) -> Result<BTreeSet<Bytes>, Stop> {
         let marks = self.marks_after(self.index.state.progress.done.keys, usize::MAX)?;
         Ok(marks.into_iter().map(|(mark, _)| mark.name).collect())
     }

@@ -1,36 +1,43 @@
-//! A query, and the one function that decides whether a document matches it.
+//! A query, and the one function that decides which entries match it.
+//!
+//! | Module | Content |
+//! |---|---|
+//! | `parser`, `scanner`, `binding` | reads the text of a query, in both dialects |
+//! | `selection`, `pattern` | the terms of the dictionary that a condition asks for |
+//! | `matcher`, `phrase` | the ids of a segment that match; the positions of words |
 
-mod candidates;
+mod binding;
+mod matcher;
 mod parser;
 mod pattern;
+mod phrase;
 mod scanner;
+mod selection;
 
-pub(crate) use candidates::Gauge;
+pub(crate) use matcher::{Distances, Matcher, Plan};
+pub(crate) use pattern::Pattern;
 
+use crate::entry::Sieve;
 use crate::error::shown;
 use crate::fields::Fields;
 use crate::place::Place;
-use crate::score::{TermCount, TermCounts};
-use crate::text::{Words, stem};
 use crate::vector::QueryVector;
-use crate::{Error, Kind, Schema, VectorFormat};
+use crate::{Edition, Error, Number, Schema, VectorFormat};
 use bytes::Bytes;
-use pattern::Pattern;
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::{Bound, RangeBounds};
+use std::ops::Bound;
 use std::rc::Rc;
 
-const BYTES_PER_COMPARISON: usize = 8;
+/// What another form of a word counts, so that the word itself ranks first.
+const OTHER_FORM_WEIGHT: f64 = 0.5;
 
 /// Fields are positions in the schema.
 #[derive(Debug)]
 pub(crate) struct Query {
-    root: Node,
-    terms: Vec<Term>,
-    distances: Vec<Distance>,
+    pub(crate) root: Node,
+    pub(crate) terms: Vec<Term>,
+    pub(crate) distances: Vec<Distance>,
     pub(crate) nearest: Option<Nearest>,
-    /// A measure of the work for each document.
-    pub(crate) conditions: usize,
     /// The bytes of a parameter count for each of its uses.
     pub(crate) expanded_bytes: usize,
 }
@@ -40,11 +47,19 @@ pub(crate) struct Query {
 pub(crate) struct Settings<'a> {
     /// Words are not stemmed.
     pub(crate) is_verbatim: bool,
+    pub(crate) dialect: Dialect,
     parameters: BTreeMap<&'a [u8], &'a [u8]>,
 }
 
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Dialect {
+    One,
+    #[default]
+    Two,
+}
+
 #[derive(Debug)]
-enum Node {
+pub(crate) enum Node {
     All,
     Nothing,
     And(Vec<Node>),
@@ -52,57 +67,65 @@ enum Node {
     Not(Box<Node>),
     /// A position in `terms`.
     Term(usize),
-    Tags {
-        field: usize,
-        whole: BTreeSet<Vec<u8>>,
-        patterns: Vec<Pattern>,
-    },
-    Range {
-        field: usize,
-        bounds: (Bound<f64>, Bound<f64>),
-    },
-    Circle {
-        field: usize,
-        center: Place,
-        meters: f64,
-    },
     /// With a position in `distances`.
     Within {
         distance: usize,
         radius: f64,
     },
-    Missing(usize),
 }
 
-/// A condition on text.
+/// A condition that the dictionary answers.
 #[derive(Debug)]
-struct Term {
-    fields: Rc<[usize]>,
-    form: Form,
+pub(crate) struct Term {
+    /// In order. Only a condition on text can have another number than one.
+    pub(crate) fields: Rc<[usize]>,
+    pub(crate) form: Form,
     /// 0 below a negation.
-    weight: f64,
+    pub(crate) weight: f64,
+    /// Whether it is below `~`, `-` or `$weight`.
+    is_weighed: bool,
 }
 
 #[derive(Debug)]
-enum Form {
+pub(crate) enum Form {
     /// The stem is `None` in a verbatim search.
     Word {
         word: String,
         stem: Option<String>,
     },
     Pattern(Pattern),
-    Phrase(Words),
+    /// At least one word.
+    Phrase(Vec<String>),
     EmptyText,
+    Tags {
+        whole: BTreeSet<Vec<u8>>,
+        patterns: Vec<Pattern>,
+    },
+    Range(Bound<Number>, Bound<Number>),
+    Circle {
+        center: Place,
+        meters: f64,
+    },
+    Missing,
 }
 
 /// The distance of a document from a vector of the query.
 #[derive(Debug)]
-struct Distance {
-    field: usize,
+pub(crate) struct Distance {
+    pub(crate) field: usize,
     format: VectorFormat,
     vector: QueryVector,
     /// For `SORTBY` and in the reply.
     name: Option<Bytes>,
+}
+
+/// How much of a segment a condition reads. The lowest comes first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Effort {
+    Lookup,
+    Positions,
+    Range,
+    Dictionary,
 }
 
 /// `KNN`.
@@ -111,14 +134,6 @@ pub(crate) struct Nearest {
     pub(crate) count: usize,
     /// A position in the distances.
     pub(crate) distance: usize,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
-    Match,
-    Mismatch,
-    /// It meets the conditions, but one of its values does not fit the schema.
-    Rejected,
 }
 
 impl<'a> Settings<'a> {
@@ -144,26 +159,10 @@ impl Query {
         parser::parse(text, schema, settings)
     }
 
-    /// For `KNN`, each document matches that passes the filter and has a vector.
-    pub(crate) fn judge(&self, fields: &Fields) -> Verdict {
-        if !self.holds(&self.root, fields) {
-            return Verdict::Mismatch;
-        }
-        if fields.first_invalid().is_some() {
-            return Verdict::Rejected;
-        }
-        let lacks_vector = self.nearest.is_some_and(|nearest| {
-            fields.vectors(self.distances[nearest.distance].field).is_empty()
-        });
-        if lacks_vector { Verdict::Mismatch } else { Verdict::Match }
-    }
-
     /// That of the nearest vector in the field. `None` if it has none.
     pub(crate) fn distance(&self, position: usize, fields: &Fields) -> Option<f64> {
         let Distance { field, format, vector, .. } = &self.distances[position];
-        let is_paid = |_: &_| fields.document().pay_for_comparisons(format.dimensions);
-        let vectors = fields.vectors(*field).iter().take_while(is_paid);
-        vectors.map(|own| format.distance(own, vector)).reduce(f64::min)
+        fields.vectors(*field).iter().map(|own| format.distance(own, vector)).reduce(f64::min)
     }
 
     pub(crate) fn named_distances(&self) -> impl Iterator<Item = (usize, &Bytes)> {
@@ -175,99 +174,93 @@ impl Query {
         self.named_distances().find(|(_, own)| *own == name).map(|(position, _)| position)
     }
 
-    /// Whether words affect the scores.
-    pub(crate) fn has_text(&self) -> bool {
-        self.terms.iter().any(|term| term.weight > 0.0)
+    /// The positions of the terms that can add to a score.
+    pub(crate) fn scored_terms(&self, edition: Edition) -> impl Iterator<Item = usize> {
+        (0..self.terms.len()).filter(move |position| match self.terms[*position].form {
+            Form::Word { .. } | Form::Pattern(_) | Form::Phrase(_) | Form::EmptyText => true,
+            Form::Tags { .. } => edition == Edition::Current && self.terms[*position].is_weighed,
+            Form::Range(..) | Form::Circle { .. } | Form::Missing => false,
+        })
     }
 
-    pub(crate) fn count_terms(&self, fields: &Fields) -> TermCounts {
-        let definitions = &fields.schema().fields;
-        let weight_of = |field: usize| match definitions[field].kind {
-            Kind::Text { weight, .. } if definitions[field].is_indexed => Some(weight),
-            _ => None,
-        };
-        let count = |term: &Term| {
-            let weighted = |field: &usize| {
-                weight_of(*field).unwrap_or(0.0) * term.occurrences(*field, fields) as f64
-            };
-            let frequency = term.fields.iter().map(weighted).fold(0.0, |sum, part| sum + part);
-            TermCount { frequency, weight: term.weight }
-        };
-        let texts = (0..definitions.len()).filter(|field| weight_of(*field).is_some());
-        TermCounts {
-            words: texts.flat_map(|field| fields.words(field)).map(|text| text.len() as u64).sum(),
-            terms: self.terms.iter().map(count).collect(),
-        }
+    pub(crate) fn has_vector_ranges(&self) -> bool {
+        self.distances.len() > self.nearest.iter().count()
     }
 
-    fn holds(&self, node: &Node, fields: &Fields) -> bool {
-        match node {
-            _ if fields.document().has_failed() => false,
-            Node::All => true,
-            Node::Nothing => false,
-            Node::And(nodes) => nodes.iter().all(|node| self.holds(node, fields)),
-            Node::Or(nodes) => nodes.iter().any(|node| self.holds(node, fields)),
-            Node::Not(node) => !self.holds(node, fields),
-            Node::Term(position) => {
-                let term = &self.terms[*position];
-                term.fields.iter().any(|field| term.occurrences(*field, fields) > 0)
+    /// A distance and a radius that each match is within.
+    pub(crate) fn required_range(&self) -> Option<(usize, f64)> {
+        fn find(node: &Node) -> Option<(usize, f64)> {
+            match node {
+                Node::Within { distance, radius } => Some((*distance, *radius)),
+                Node::And(nodes) => nodes.iter().find_map(find),
+                _ => None,
             }
-            Node::Tags { field, whole, patterns } => {
-                let bytes: usize = fields.strings(*field).iter().map(|text| 8 + text.len()).sum();
-                let is_wanted = |tag: &[u8]| {
-                    whole.contains(tag) || patterns.iter().any(|pattern| pattern.matches(tag))
-                };
-                fields.document().pay_for_bytes(bytes * (1 + patterns.len()))
-                    && fields.tags(*field).any(|tag| is_wanted(&tag))
-            }
-            Node::Range { field, bounds } => {
-                let numbers = fields.numbers(*field);
-                fields.document().pay_for_comparisons(numbers.len())
-                    && numbers.iter().any(|number| bounds.contains(number))
-            }
-            Node::Circle { field, center, meters } => {
-                let places = fields.places(*field);
-                fields.document().pay(places.len())
-                    && places.iter().any(|place| center.meters_to(*place) <= *meters)
-            }
-            Node::Within { distance, radius } => {
-                self.distance(*distance, fields).is_some_and(|distance| distance <= *radius)
-            }
-            Node::Missing(field) => fields.is_missing(*field),
         }
+        find(&self.root)
+    }
+
+    pub(crate) fn sieve(&self) -> Sieve<'_> {
+        let mut sieve = Sieve::new();
+        for Term { fields, form, .. } in &self.terms {
+            sieve.add_fields(fields);
+            match form {
+                Form::Word { word, stem } => {
+                    for text in [word].into_iter().chain(stem) {
+                        sieve.add_text(text.as_bytes());
+                    }
+                }
+                Form::Pattern(pattern) => sieve.add_pattern(pattern),
+                Form::Phrase(words) => {
+                    words.iter().for_each(|word| sieve.add_text(word.as_bytes()))
+                }
+                Form::Tags { whole, patterns } => {
+                    whole.iter().for_each(|tag| sieve.add_text(tag));
+                    patterns.iter().for_each(|pattern| sieve.add_pattern(pattern));
+                }
+                Form::EmptyText | Form::Range(..) | Form::Circle { .. } | Form::Missing => {}
+            }
+        }
+        for distance in &self.distances {
+            sieve.add_fields(&[distance.field]);
+        }
+        sieve
+    }
+
+    fn effort_of(&self, node: &Node) -> Effort {
+        let of_pattern = |pattern: &Pattern| match pattern {
+            Pattern::Prefix(_) => Effort::Positions,
+            Pattern::Suffix(_) | Pattern::Infix(_) => Effort::Dictionary,
+        };
+        let highest = match node {
+            Node::All | Node::Nothing | Node::Within { .. } => None,
+            Node::And(all) | Node::Or(all) => all.iter().map(|one| self.effort_of(one)).max(),
+            Node::Not(node) => Some(self.effort_of(node)),
+            Node::Term(position) => match &self.terms[*position].form {
+                Form::Word { .. } | Form::EmptyText | Form::Missing => None,
+                Form::Phrase(_) => Some(Effort::Positions),
+                Form::Pattern(pattern) => Some(of_pattern(pattern)),
+                Form::Tags { patterns, .. } => patterns.iter().map(of_pattern).max(),
+                Form::Range(..) | Form::Circle { .. } => Some(Effort::Range),
+            },
+        };
+        highest.unwrap_or(Effort::Lookup)
     }
 }
 
-impl Term {
-    fn occurrences(&self, field: usize, fields: &Fields) -> usize {
-        let texts = || fields.words(field).iter();
-        let words = || texts().flat_map(Words::iter);
-        let is_stemmed =
-            matches!(fields.schema().fields[field].kind, Kind::Text { is_stemmed: true, .. });
-        let document = fields.document();
-        if document.has_failed() {
-            return 0;
+impl Edition {
+    /// What an occurrence of another word with the same stem counts.
+    pub(crate) fn other_form_weight(self) -> f64 {
+        if self == Edition::Level6 { 1.0 } else { OTHER_FORM_WEIGHT }
+    }
+}
+
+impl Distance {
+    /// Like [`Query::distance`], for the vectors in a row. `None` if the row is invalid.
+    pub(crate) fn measure(&self, packed: &[u8]) -> Option<f64> {
+        let vectors = packed.chunks_exact(self.format.blob_bytes());
+        if !vectors.remainder().is_empty() {
+            return None;
         }
-        let passes = if let Form::Phrase(phrase) = &self.form { phrase.len() } else { 1 };
-        let bytes: usize = texts().map(Words::bytes).sum();
-        if !document.pay_for_comparisons(passes * bytes / BYTES_PER_COMPARISON) {
-            return 0;
-        }
-        match &self.form {
-            Form::Word { word, stem: Some(wanted) } if is_stemmed => {
-                let has_stem = |own: &str| document.pay(1) && stem(own) == **wanted;
-                // The first byte saves most calls of the stemmer.
-                let is_related = |own: &&str| {
-                    own.as_bytes().first() == word.as_bytes().first()
-                        && (own == word || own == wanted || has_stem(own))
-                };
-                words().filter(is_related).count()
-            }
-            Form::Word { word, .. } => words().filter(|own| own == word).count(),
-            Form::Pattern(pattern) => words().filter(|own| pattern.matches(own.as_bytes())).count(),
-            Form::Phrase(phrase) => texts().map(|text| text.count_phrase(phrase)).sum(),
-            Form::EmptyText if !fields.schema().fields[field].indexes_empty => 0,
-            Form::EmptyText => fields.strings(field).iter().filter(|text| text.is_empty()).count(),
-        }
+        vectors.map(|own| self.format.distance(own, &self.vector)).reduce(f64::min)
     }
 }

@@ -1,23 +1,28 @@
-//! Parses dialect 2 of the query language, and checks a query against its schema.
+//! Parses the query language, and checks a query against its schema.
 //!
 //! ```text
-//! query     = union ["=>[" "KNN" count field vector {option} "]" [attributes]]
-//! union     = all {"|" all}
-//! all       = unit {unit}
-//! unit      = ("-" | "~") unit | primary [attributes]
-//! primary   = "(" union ")" | "*" | word | phrase | "ismissing(" field ")"
-//!           | field {"|" name} ":" (unit | "{" tags "}" | "[" range "]") | field operator number
+//! query      = expression ["=>[" "KNN" count field vector {option} "]" [attributes]]
+//! expression = unit {["|"] unit}
+//! unit       = ("-" | "~") expression | primary [attributes]
+//! primary    = "(" expression ")" | "*" | word | phrase | "ismissing(" field ")"
+//!            | field {"|" name} ":" (expression | "{" tags "}" | "[" range "]")
+//!            | field operator number
 //! ```
+//!
+//! The dialects differ in where an expression ends. `binding` has those rules.
 
-use super::pattern::Pattern;
+use super::binding::{Next, Operand};
+use super::pattern::{Pattern, Stars};
 use super::scanner::{Scanner, Starred, number_length};
-use super::{Distance, Form, Nearest, Node, Query, Settings, Term};
+use super::{Dialect, Distance, Form, Nearest, Node, Query, Settings, Term};
 use crate::arguments::{invalid, keyword, parse_count, parse_weight};
 use crate::error::shown;
 use crate::limits::{CONDITIONS_MAX, DEPTH_MAX, FIELDS_MAX, QUERY_VECTORS_MAX, RESULTS_MAX};
 use crate::place::Place;
-use crate::text::{Words, escape, lower_case, normalize, stem, word_length};
-use crate::{Error, Field, Kind, Schema};
+use crate::text::{
+    escape, for_each_word, normalize, normalize_tag, run_length, stands_alone, stem,
+};
+use crate::{Error, Field, Kind, Number, Schema};
 use bytes::Bytes;
 use flotilla_types::earth::meters_of_unit;
 use std::collections::BTreeSet;
@@ -37,56 +42,78 @@ struct Parser<'a> {
     /// The fields in which words are looked for at this place.
     text_fields: Rc<[usize]>,
     depth: usize,
+    conditions: usize,
     /// The names after a `|` in all lists of fields.
     listed_fields: usize,
     query: Query,
 }
 
+/// A query that dialect 1 does not accept is read as dialect 2.
 pub(super) fn parse(text: &[u8], schema: &Schema, settings: &Settings) -> Result<Query, Error> {
-    let is_text = |field: &Field| matches!(field.kind, Kind::Text { .. }) && field.is_indexed;
-    let mut parser = Parser {
-        scanner: Scanner::new(text, settings),
-        schema,
-        is_verbatim: settings.is_verbatim,
-        text_fields: (0..schema.fields.len()).filter(|at| is_text(&schema.fields[*at])).collect(),
-        depth: 0,
-        listed_fields: 0,
-        query: Query {
-            root: Node::Nothing,
-            terms: Vec::new(),
-            distances: Vec::new(),
-            nearest: None,
-            conditions: 0,
-            expanded_bytes: 0,
-        },
-    };
-    if !parser.scanner.peek().is_empty() {
-        parser.query.root = parser.union()?.unwrap_or(Node::Nothing);
+    let parse_as = |dialect| Parser::new(text, schema, settings, dialect).query();
+    match settings.dialect {
+        Dialect::One => parse_as(Dialect::One).or_else(|_| parse_as(Dialect::Two)),
+        Dialect::Two => parse_as(Dialect::Two),
     }
-    if parser.scanner.skip_pair("=>", "[") {
-        parser.nearest()?;
-    }
-    if !parser.scanner.peek().is_empty() {
-        return Err(parser.scanner.error("the end of the query"));
-    }
-    Ok(Query { expanded_bytes: parser.scanner.expanded_bytes, ..parser.query })
 }
 
 impl<'a> Parser<'a> {
-    fn union(&mut self) -> Parsed {
-        let mut nodes = Vec::from_iter(self.intersection()?);
-        while self.scanner.skip("|") {
-            nodes.extend(self.intersection()?);
+    fn new(text: &'a [u8], schema: &'a Schema, settings: &'a Settings, dialect: Dialect) -> Self {
+        let is_text = |field: &Field| matches!(field.kind, Kind::Text { .. }) && field.is_indexed;
+        let fields = 0..schema.fields.len();
+        Parser {
+            scanner: Scanner::new(text, settings, dialect),
+            schema,
+            is_verbatim: settings.is_verbatim,
+            text_fields: fields.filter(|at| is_text(&schema.fields[*at])).collect(),
+            depth: 0,
+            conditions: 0,
+            listed_fields: 0,
+            query: Query {
+                root: Node::Nothing,
+                terms: Vec::new(),
+                distances: Vec::new(),
+                nearest: None,
+                expanded_bytes: 0,
+            },
         }
-        Ok(if nodes.len() > 1 { Some(Node::Or(nodes)) } else { nodes.pop() })
     }
 
-    fn intersection(&mut self) -> Parsed {
-        let mut nodes = Vec::from_iter(self.unit()?);
-        while !matches!(self.scanner.peek(), [] | [b'|' | b')' | b'=', ..]) {
-            nodes.extend(self.unit()?);
+    fn query(mut self) -> Result<Query, Error> {
+        if !self.scanner.peek().is_empty() {
+            self.query.root = self.expression(Operand::OfNothing)?.unwrap_or(Node::Nothing);
         }
-        Ok(if nodes.len() > 1 { Some(Node::And(nodes)) } else { nodes.pop() })
+        if self.scanner.skip_pair("=>", "[") {
+            self.nearest()?;
+        }
+        if !self.scanner.peek().is_empty() {
+            return Err(self.scanner.error("the end of the query"));
+        }
+        Ok(Query { expanded_bytes: self.scanner.expanded_bytes, ..self.query })
+    }
+
+    fn expression(&mut self, operand: Operand) -> Parsed {
+        let mut all = Vec::from_iter(self.unit()?);
+        let mut any = Vec::new();
+        while let Some(next) = Next::of(self.scanner.peek())
+            && operand.includes(next, self.scanner.dialect)
+        {
+            if next == Next::Bar {
+                self.scanner.expect("|")?;
+                any.extend(self.all_of(std::mem::take(&mut all)));
+                any.extend(self.expression(Operand::OfOr)?);
+            } else {
+                all.extend(any_of(std::mem::take(&mut any)));
+                all.extend(self.expression(Operand::OfAnd)?);
+            }
+        }
+        Ok(any_of(any).or(self.all_of(all)))
+    }
+
+    /// The quick conditions come first, and narrow the work of the others.
+    fn all_of(&self, mut nodes: Vec<Node>) -> Option<Node> {
+        nodes.sort_by_cached_key(|node| self.query.effort_of(node));
+        if nodes.len() > 1 { Some(Node::And(nodes)) } else { nodes.pop() }
     }
 
     fn unit(&mut self) -> Parsed {
@@ -98,12 +125,14 @@ impl<'a> Parser<'a> {
         let first_distance = self.query.distances.len();
         let is_number = number_length(self.scanner.peek()) > 0;
         let node = if !is_number && self.scanner.skip("-") {
-            let negated = self.unit()?;
+            let negated = self.expression(Operand::OfNot)?;
             self.weigh_terms_from(first_term, 0.0);
             negated.map(|node| Node::Not(Box::new(node)))
         } else if self.scanner.skip("~") {
             // Its terms only raise the score.
-            self.unit()?.map(|_| Node::All)
+            let optional = self.expression(Operand::OfOptional)?;
+            self.weigh_terms_from(first_term, 1.0);
+            optional.map(|_| Node::All)
         } else {
             self.primary()?
         };
@@ -116,19 +145,22 @@ impl<'a> Parser<'a> {
 
     fn primary(&mut self) -> Parsed {
         if self.scanner.skip("(") {
-            let node = self.union()?;
+            let node = self.expression(Operand::OfNothing)?;
             self.scanner.expect(")")?;
             return Ok(node);
         }
         self.add_conditions(1)?;
         if self.scanner.skip_pair("ismissing", "(") {
+            self.scanner.need_dialect_2()?;
             return self.missing().map(Some);
         }
         match self.scanner.peek() {
             [b'@', ..] => self.condition_on_field(),
             [b'%', ..] => Err(Error::unsupported("fuzzy matching with % (escape it as \\%)")),
             [b'w', b'\'', ..] => Err(wildcards_unsupported()),
-            [b'*', rest @ ..] if word_length(rest) == 0 && !rest.starts_with(b"$") => {
+            [b'*', rest @ ..] if run_length(rest) == 0 && !rest.starts_with(b"$") => {
+                // Dialect 1 has it only as the whole query, where both agree.
+                self.scanner.need_dialect_2()?;
                 self.scanner.expect("*")?;
                 Ok(Some(Node::All))
             }
@@ -137,14 +169,46 @@ impl<'a> Parser<'a> {
                     Err(Error::unsupported("a star after a quoted text"))
                 }
                 Some(text) => self.phrase(text),
-                None => self.word(),
+                None => self.words(),
             },
         }
+    }
+
+    /// In dialect 1, neighboring plain words are one unit. A stopword ends it, and so does a
+    /// number after two words.
+    fn words(&mut self) -> Parsed {
+        let is_list = self.scanner.dialect == Dialect::One && self.is_at_plain_word();
+        let mut nodes = Vec::from_iter(self.word()?);
+        while is_list
+            && self.is_at_plain_word()
+            && (nodes.len() < 2 || number_length(self.scanner.peek()) == 0)
+        {
+            self.add_conditions(1)?;
+            nodes.extend(self.word()?);
+        }
+        Ok(self.all_of(nodes))
+    }
+
+    fn is_at_plain_word(&mut self) -> bool {
+        let rest = self.scanner.peek();
+        if rest.starts_with(b"w'") || rest.starts_with(b"ismissing(") {
+            return false;
+        }
+        self.scanner.clone().word().is_ok_and(|Starred { bytes, stars }| {
+            let is_stopword = self.schema.stopwords.contains(&normalize(&bytes));
+            !(stars.is_before || stars.is_after || is_stopword)
+        })
     }
 
     fn word(&mut self) -> Parsed {
         let Starred { bytes, stars } = self.scanner.word()?;
         let word = normalize(&bytes);
+        if !word.is_ascii() {
+            let words = self.words_of(&escape(word.as_bytes()))?;
+            if words.iter().any(|word| stands_alone(word)) {
+                return self.characters(words, stars);
+            }
+        }
         let form = match Pattern::new(word.as_bytes(), stars) {
             Some(pattern) => Form::Pattern(pattern),
             None if word.is_empty() => return self.phrase(b""),
@@ -157,15 +221,38 @@ impl<'a> Parser<'a> {
         Ok(Some(self.add_term(form, Rc::clone(&self.text_fields))))
     }
 
+    /// A run with Chinese or Japanese characters is a phrase. It is found within longer runs, so a
+    /// star beside such a character adds nothing.
+    fn characters(&mut self, words: Vec<String>, stars: Stars) -> Parsed {
+        let is_open = |has_star, word: &String| has_star && !stands_alone(word);
+        if is_open(stars.is_before, &words[0]) || is_open(stars.is_after, &words[words.len() - 1]) {
+            return Err(Error::unsupported("a star at a word that mixes Chinese or Japanese in"));
+        }
+        self.add_phrase(words)
+    }
+
     fn phrase(&mut self, text: &[u8]) -> Parsed {
         if text.is_empty() {
+            self.scanner.need_dialect_2()?;
             let indexes_empty = |field: &usize| self.schema.fields[*field].indexes_empty;
             if !self.text_fields.iter().any(indexes_empty) {
                 return Err(needs_option("INDEXEMPTY", "empty strings"));
             }
             return Ok(Some(self.add_term(Form::EmptyText, Rc::clone(&self.text_fields))));
         }
-        let words = Words::of(text, &self.schema.stopwords);
+        self.add_phrase(self.words_of(text)?)
+    }
+
+    fn words_of(&self, text: &[u8]) -> Result<Vec<String>, Error> {
+        let mut words = Vec::new();
+        for_each_word(text, &self.schema.stopwords, |word| {
+            words.push(word.to_owned());
+            check_conditions(words.len())
+        })?;
+        Ok(words)
+    }
+
+    fn add_phrase(&mut self, words: Vec<String>) -> Parsed {
         let Some(further) = words.len().checked_sub(1) else { return Ok(None) };
         self.add_conditions(further)?;
         Ok(Some(self.add_term(Form::Phrase(words), Rc::clone(&self.text_fields))))
@@ -177,36 +264,42 @@ impl<'a> Parser<'a> {
         if !self.schema.fields[field].indexes_missing {
             return Err(needs_option("INDEXMISSING", "missing values"));
         }
-        Ok(Node::Missing(field))
+        Ok(self.add_term(Form::Missing, [field].into()))
     }
 
     fn condition_on_field(&mut self) -> Parsed {
         let field = self.field()?;
         let definition = &self.schema.fields[field];
-        let node = match definition.kind {
+        let mut is_negated = false;
+        let form = match definition.kind {
             Kind::Text { .. } => return self.condition_on_texts(field),
-            Kind::Numeric if let Some(node) = self.comparison(field)? => node,
+            Kind::Numeric if let Some(operator) = self.operator()? => {
+                is_negated = operator == "!=";
+                self.comparison(operator)?
+            }
             Kind::Numeric => {
                 self.open(definition, "[", "[min max]")?;
-                self.range(field)?
+                self.range()?
             }
             Kind::Tag { is_case_sensitive, .. } => {
                 self.open(definition, "{", "{tag}")?;
-                self.tags(field, |tag| match is_case_sensitive {
-                    true => tag.to_vec(),
-                    false => lower_case(tag).into_owned(),
-                })?
+                self.tags(field, is_case_sensitive)?
             }
             Kind::Geo => {
                 self.open(definition, "[", "[longitude latitude radius unit]")?;
-                self.circle(field)?
+                self.circle()?
             }
             Kind::Vector(_) => {
                 self.open(definition, "[", "[VECTOR_RANGE radius $vector]")?;
-                self.vector_range(field)?
+                let node = self.vector_range(field)?;
+                return Ok(Some(if definition.is_indexed { node } else { Node::Nothing }));
             }
         };
-        Ok(Some(if definition.is_indexed { node } else { Node::Nothing }))
+        if !definition.is_indexed {
+            return Ok(Some(Node::Nothing));
+        }
+        let node = self.add_term(form, [field].into());
+        Ok(Some(if is_negated { Node::Not(Box::new(node)) } else { node }))
     }
 
     /// Reads the colon and the bracket after a field.
@@ -242,12 +335,12 @@ impl<'a> Parser<'a> {
         let inner = self.text_fields.iter().copied().filter(|field| named.contains(field));
         let inner = inner.collect();
         let outer = std::mem::replace(&mut self.text_fields, inner);
-        let node = self.unit()?;
+        let node = self.expression(Operand::OfField)?;
         self.text_fields = outer;
         Ok(node)
     }
 
-    fn tags(&mut self, field: usize, normalize: impl Fn(&[u8]) -> Vec<u8>) -> Result<Node, Error> {
+    fn tags(&mut self, field: usize, is_case_sensitive: bool) -> Result<Form, Error> {
         let mut whole = BTreeSet::new();
         let mut patterns = Vec::new();
         loop {
@@ -255,7 +348,7 @@ impl<'a> Parser<'a> {
                 return Err(wildcards_unsupported());
             }
             let Starred { bytes, stars } = self.scanner.tag()?;
-            let tag = normalize(&bytes);
+            let tag = normalize_tag(&bytes, is_case_sensitive);
             // Stored tags have no spaces around them.
             let part = if stars.is_after { &tag[..] } else { tag.trim_ascii_end() };
             if let Some(pattern) = Pattern::new(part, stars) {
@@ -268,46 +361,50 @@ impl<'a> Parser<'a> {
             }
             if !self.scanner.skip("|") {
                 self.scanner.expect("}")?;
-                return Ok(Node::Tags { field, whole, patterns });
+                return Ok(Form::Tags { whole, patterns });
             }
         }
     }
 
-    fn comparison(&mut self, field: usize) -> Parsed {
+    fn operator(&mut self) -> Result<Option<&'static str>, Error> {
         let operators = ["==", "!=", ">=", "<=", ">", "<"];
-        let Some(operator) = operators.into_iter().find(|symbol| self.scanner.skip(symbol)) else {
-            return Ok(None);
-        };
-        let number = self.scanner.number()?;
-        let bounds = match operator {
-            ">=" => (Included(number), Unbounded),
-            "<=" => (Unbounded, Included(number)),
-            ">" => (Excluded(number), Unbounded),
-            "<" => (Unbounded, Excluded(number)),
-            _ => (Included(number), Included(number)),
-        };
-        let node = Node::Range { field, bounds };
-        Ok(Some(if operator == "!=" { Node::Not(Box::new(node)) } else { node }))
+        let operator = operators.into_iter().find(|symbol| self.scanner.skip(symbol));
+        if operator.is_some() {
+            self.scanner.need_dialect_2()?;
+        }
+        Ok(operator)
     }
 
-    fn range(&mut self, field: usize) -> Result<Node, Error> {
+    fn comparison(&mut self, operator: &str) -> Result<Form, Error> {
+        let number = self.scanner.number()?;
+        Ok(match operator {
+            ">=" => Form::Range(Included(number), Unbounded),
+            "<=" => Form::Range(Unbounded, Included(number)),
+            ">" => Form::Range(Excluded(number), Unbounded),
+            "<" => Form::Range(Unbounded, Excluded(number)),
+            _ => Form::Range(Included(number), Included(number)),
+        })
+    }
+
+    fn range(&mut self) -> Result<Form, Error> {
         let min = self.bound()?;
         if matches!(min, Included(_)) && self.scanner.skip("]") {
-            return Ok(Node::Range { field, bounds: (min, min) });
+            self.scanner.need_dialect_2()?;
+            return Ok(Form::Range(min, min));
         }
         let max = self.bound()?;
         self.scanner.expect("]")?;
-        Ok(Node::Range { field, bounds: (min, max) })
+        Ok(Form::Range(min, max))
     }
 
-    fn bound(&mut self) -> Result<Bound<f64>, Error> {
+    fn bound(&mut self) -> Result<Bound<Number>, Error> {
         self.scanner.skip(",");
         let is_excluded = self.scanner.skip("(");
         self.scanner.number().map(if is_excluded { Excluded } else { Included })
     }
 
-    fn circle(&mut self, field: usize) -> Result<Node, Error> {
-        let degrees = [self.scanner.number()?, self.scanner.number()?];
+    fn circle(&mut self) -> Result<Form, Error> {
+        let degrees = [self.scanner.number()?, self.scanner.number()?].map(Number::to_f64);
         let center = Place::new(degrees).ok_or_else(|| {
             Error::new("invalid place: expected a longitude up to 180, then a latitude up to 90")
         })?;
@@ -316,7 +413,7 @@ impl<'a> Parser<'a> {
         let meters =
             meters_of_unit(unit).ok_or_else(|| invalid("unit", unit, "m, km, mi or ft"))?;
         self.scanner.expect("]")?;
-        Ok(Node::Circle { field, center, meters: radius * meters })
+        Ok(Form::Circle { center, meters: radius * meters })
     }
 
     fn vector_range(&mut self, field: usize) -> Result<Node, Error> {
@@ -332,7 +429,7 @@ impl<'a> Parser<'a> {
     }
 
     fn radius(&mut self) -> Result<f64, Error> {
-        match self.scanner.number()? {
+        match self.scanner.number()?.to_f64() {
             radius if radius < 0.0 => Err(Error::new(format!("the radius {radius} is negative"))),
             radius => Ok(radius),
         }
@@ -410,21 +507,19 @@ impl<'a> Parser<'a> {
     }
 
     fn add_conditions(&mut self, count: usize) -> Result<(), Error> {
-        self.query.conditions += count;
-        if self.query.conditions > CONDITIONS_MAX {
-            return Err(Error::over_limit("the query", CONDITIONS_MAX, "conditions"));
-        }
-        Ok(())
+        self.conditions += count;
+        check_conditions(self.conditions)
     }
 
     fn add_term(&mut self, form: Form, fields: Rc<[usize]>) -> Node {
-        self.query.terms.push(Term { fields, form, weight: 1.0 });
+        self.query.terms.push(Term { fields, form, weight: 1.0, is_weighed: false });
         Node::Term(self.query.terms.len() - 1)
     }
 
     fn weigh_terms_from(&mut self, first: usize, factor: f64) {
         for term in &mut self.query.terms[first..] {
             term.weight = (term.weight * factor).min(f64::MAX);
+            term.is_weighed = true;
         }
     }
 
@@ -458,6 +553,17 @@ impl<'a> Parser<'a> {
         self.query.distances[distance].name = Some(Bytes::copy_from_slice(name));
         Ok(())
     }
+}
+
+fn any_of(mut nodes: Vec<Node>) -> Option<Node> {
+    if nodes.len() > 1 { Some(Node::Or(nodes)) } else { nodes.pop() }
+}
+
+fn check_conditions(count: usize) -> Result<(), Error> {
+    if count > CONDITIONS_MAX {
+        return Err(Error::over_limit("the query", CONDITIONS_MAX, "conditions"));
+    }
+    Ok(())
 }
 
 /// These options tune an approximate search, so an exact one can ignore them.

@@ -1,7 +1,7 @@
 //! A part of a word or a tag, with a star at one end or at both.
 
 #[derive(Debug)]
-pub(super) enum Pattern {
+pub(crate) enum Pattern {
     Prefix(Vec<u8>),
     Suffix(Vec<u8>),
     Infix(Vec<u8>),
@@ -25,7 +25,13 @@ impl Pattern {
         }
     }
 
-    pub(super) fn matches(&self, word: &[u8]) -> bool {
+    /// The start of each word that it matches.
+    pub(super) fn prefix(&self) -> &[u8] {
+        if let Pattern::Prefix(part) = self { part } else { &[] }
+    }
+
+    #[inline]
+    pub(crate) fn matches(&self, word: &[u8]) -> bool {
         match self {
             Pattern::Prefix(part) => word.starts_with(part),
             Pattern::Suffix(part) => word.ends_with(part),

@@ -1,12 +1,14 @@
 //! Reads the symbols, words and values of a query. The parser asks for the kind that it expects,
 //! because the same bytes are a word in one place, and a number or a tag in another.
 
-use super::Settings;
 use super::pattern::Stars;
-use crate::Error;
-use crate::arguments::{is, parse_number};
+use super::{Dialect, Settings};
+use crate::arguments::is;
 use crate::error::shown;
-use crate::text::{is_word_byte, unescape, word_length};
+use crate::text::{
+    is_name_byte, name_length, run_length, separator_length, unescape, unescape_punctuation,
+};
+use crate::{Error, Number};
 use std::borrow::Cow;
 
 /// All other punctuation only separates words.
@@ -14,10 +16,12 @@ const SYMBOLS: &[u8] = b"\"$%()*-:;@[]{|}~";
 /// So that a short query cannot repeat a long parameter many times.
 const EXPANDED_BYTES_MAX: usize = 2 * crate::limits::SEARCH_BYTES_MAX;
 
+#[derive(Clone)]
 pub(super) struct Scanner<'a> {
     text: &'a [u8],
     offset: usize,
     settings: &'a Settings<'a>,
+    pub(super) dialect: Dialect,
     pub(super) expanded_bytes: usize,
 }
 
@@ -28,8 +32,13 @@ pub(super) struct Starred<'a> {
 }
 
 impl<'a> Scanner<'a> {
-    pub(super) fn new(text: &'a [u8], settings: &'a Settings<'a>) -> Scanner<'a> {
-        Scanner { text, offset: 0, settings, expanded_bytes: 0 }
+    pub(super) fn new(text: &'a [u8], settings: &'a Settings<'a>, dialect: Dialect) -> Scanner<'a> {
+        Scanner { text, offset: 0, settings, dialect, expanded_bytes: 0 }
+    }
+
+    /// Call this for each form that dialect 1 lacks. No client sees the error.
+    pub(super) fn need_dialect_2(&self) -> Result<(), Error> {
+        if self.dialect == Dialect::Two { Ok(()) } else { Err(self.error("DIALECT 2")) }
     }
 
     pub(super) fn error(&self, expected: &str) -> Error {
@@ -44,12 +53,16 @@ impl<'a> Scanner<'a> {
     /// Skips spaces, and punctuation without a meaning. Returns the rest of the query.
     pub(super) fn peek(&mut self) -> &'a [u8] {
         while let rest @ [byte, ..] = self.rest() {
-            let is_quote = *byte == b'\'' && !self.follows_word() && rest[1..].contains(byte);
+            let is_quote = *byte == b'\''
+                && self.dialect == Dialect::Two
+                && !self.follows_word()
+                && rest[1..].contains(byte);
             let has_meaning = SYMBOLS.contains(byte) || is_quote || rest.starts_with(b"=>");
-            if has_meaning || word_length(&rest[..rest.len().min(2)]) > 0 {
+            let length = separator_length(rest);
+            if has_meaning || length == 0 {
                 break;
             }
-            self.offset += 1;
+            self.offset += length;
         }
         self.rest()
     }
@@ -67,7 +80,7 @@ impl<'a> Scanner<'a> {
     /// Skips the word if it comes next, in any case.
     pub(super) fn skip_keyword(&mut self, keyword: &str) -> bool {
         self.skip_spaces();
-        let length = word_length(self.rest());
+        let length = name_length(self.rest());
         let is_next = is(&self.rest()[..length], keyword);
         if is_next {
             self.offset += length;
@@ -87,7 +100,7 @@ impl<'a> Scanner<'a> {
 
     /// The name of a field, a parameter or an attribute.
     pub(super) fn name(&mut self) -> Result<Cow<'a, [u8]>, Error> {
-        match word_length(self.rest()) {
+        match name_length(self.rest()) {
             0 => Err(self.error("a name")),
             length => Ok(unescape(self.take(length))),
         }
@@ -98,6 +111,7 @@ impl<'a> Scanner<'a> {
         if !self.skip("$") {
             return Ok(None);
         }
+        self.need_dialect_2()?;
         let name = self.name()?;
         let Some(value) = self.settings.parameters.get(&*name) else {
             return Err(Error::new(format!("No such parameter `{}`", shown(&name))));
@@ -116,14 +130,14 @@ impl<'a> Scanner<'a> {
         if let Some(value) = self.parameter()? {
             return Ok(value);
         }
-        let is_part = |byte: &&u8| is_word_byte(**byte) || b"+-.".contains(byte);
+        let is_part = |byte: &&u8| is_name_byte(**byte) || b"+-.".contains(byte);
         match self.rest().iter().take_while(is_part).count() {
             0 => Err(self.error(expected)),
             length => Ok(self.take(length)),
         }
     }
 
-    pub(super) fn number(&mut self) -> Result<f64, Error> {
+    pub(super) fn number(&mut self) -> Result<Number, Error> {
         self.skip(",");
         self.skip_spaces();
         let start = self.offset;
@@ -131,11 +145,11 @@ impl<'a> Scanner<'a> {
         if is_negated || self.rest().starts_with(b"+$") {
             self.offset += 1;
         }
-        let Some(number) = parse_number(self.value("a number")?) else {
+        let Some(number) = Number::parse(self.value("a number")?) else {
             self.offset = start;
             return Err(self.error("a number"));
         };
-        Ok(if is_negated { -number } else { number })
+        Ok(if is_negated { number.negated() } else { number })
     }
 
     /// The text between quotes, with its backslashes, if a quote comes next.
@@ -152,8 +166,8 @@ impl<'a> Scanner<'a> {
     pub(super) fn word(&mut self) -> Result<Starred<'a>, Error> {
         let is_before = self.skip_adjacent("*");
         let bytes = match self.parameter()? {
-            Some(value) => Cow::Borrowed(value),
-            None => match word_length(self.rest()).max(number_length(self.rest())) {
+            Some(value) => unescape_punctuation(value),
+            None => match run_length(self.rest()).max(number_length(self.rest())) {
                 0 => return Err(self.error("a word")),
                 length => unescape(self.take(length)),
             },
@@ -166,18 +180,38 @@ impl<'a> Scanner<'a> {
     pub(super) fn tag(&mut self) -> Result<Starred<'a>, Error> {
         self.skip_spaces();
         let is_before = self.skip_adjacent("*");
-        let bytes = if let Some(value) = self.parameter()? {
-            Cow::Borrowed(value)
-        } else if let Some(text) = self.quoted()? {
-            unescape(text)
-        } else {
-            match length_before(self.rest(), b"{|}*") {
-                0 => return Err(self.error("a tag")),
-                length => unescape(self.take(length)),
-            }
+        if self.rest().starts_with(b"\"") {
+            self.need_dialect_2()?;
+        }
+        let bytes = match self.quoted()? {
+            Some(text) => unescape_punctuation(text),
+            None => self.words_of_tag()?.into(),
         };
         let is_after = self.skip_adjacent("*");
         Ok(Starred { bytes, stars: Stars { is_before, is_after } })
+    }
+
+    /// Joins words and parameters with one space.
+    fn words_of_tag(&mut self) -> Result<Vec<u8>, Error> {
+        let mut tag = Vec::new();
+        let mut is_first = true;
+        loop {
+            let start = self.offset;
+            self.skip_spaces();
+            let space = if self.offset > start { &b" "[..] } else { b"" };
+            let word = match self.parameter()? {
+                Some(value) => value,
+                None => match length_before(self.rest(), b"{|}* \t\n\x0c\r") {
+                    0 if is_first => return Err(self.error("a tag")),
+                    // A prefix may end with a space.
+                    0 => return Ok([&tag, space].concat()),
+                    length => self.take(length),
+                },
+            };
+            tag.extend_from_slice(space);
+            tag.extend_from_slice(&unescape_punctuation(word));
+            is_first = false;
+        }
     }
 
     fn rest(&self) -> &'a [u8] {
@@ -203,7 +237,7 @@ impl<'a> Scanner<'a> {
 
     /// An apostrophe within a word begins no quote.
     fn follows_word(&self) -> bool {
-        self.text[..self.offset].last().is_some_and(|byte| is_word_byte(*byte))
+        self.text[..self.offset].last().is_some_and(|byte| is_name_byte(*byte))
     }
 }
 

@@ -1,31 +1,43 @@
-//! The steps of a search in one shard. Each runs on a view, and reads a limited number of bytes.
+//! The steps of a search in one shard. Each runs on a view, and does a limited amount of work.
 //!
 //! A step carries all that it needs, so a leader keeps nothing but the view. The client's node
 //! decides whether another one follows.
+//!
+//! | Module | Content |
+//! |---|---|
+//! | `run` | what the parts share; the second round, and the content of the page |
+//! | `scan`, `opened` | walks the segments and the other keys; which entries it trusts |
+//! | `collector`, `vectors`, `hits` | the matches of one segment; their distances; the best ones |
 
+mod collector;
+mod hits;
+mod opened;
+mod run;
 mod scan;
+mod vectors;
 
-pub use scan::Cursor;
-
-use crate::document::Document;
-use crate::fields::Fields;
-use crate::query::Verdict;
-use crate::rows::{Stop, read_document, value_bytes};
-use crate::{Content, Hit, Horizon, Rows, Schema, Search, Statistics, WantedPage};
+use crate::meter::Meter;
+use crate::query::Plan;
+use crate::stop::Stop;
+use crate::{
+    Content, Edition, Hit, Horizon, LackingHash, Rows, Schema, Search, Statistics, Unreadable,
+    WantedPage,
+};
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use flotilla_types::index::IndexId;
 use flotilla_types::wire::{DecodeError, decode_with_format, encode_with_format};
-use flotilla_types::{Key, Space, Stored, Tag, Timestamp, planted_bug};
-use std::collections::{BTreeMap, BTreeSet};
+use flotilla_types::{Key, Space, Tag, Timestamp};
+use run::Run;
+use std::collections::BTreeMap;
+use std::ops::Range;
 
+/// That of all answers, and of the tasks of [`Edition::Level6`].
 const FORMAT: u8 = 1;
-/// Other reads get the thread after a step has read this much.
-const STEP_BYTES: usize = 1 << 20;
-/// So many conditions cost as much as reading a document.
-const CONDITIONS_PER_READ: usize = 16;
-/// A check ends in doubt after reading this many steps' worth of old values.
-const CHECK_STEPS_MAX: usize = 4;
+const CURRENT_TASK_FORMAT: u8 = 2;
+/// Other reads get the thread after a step has done this much.
+const STEP_WORK: usize = 1 << 20;
+const INVALID_INDEX: &str = "a row of the index is invalid, so the index is built again: try again";
 
 /// What has happened under the prefixes of the index since the view was taken.
 #[derive(Debug, Default)]
@@ -45,6 +57,9 @@ pub struct Write {
 
 #[derive(Clone, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
 pub struct Task {
+    /// The format of its encoding tells it.
+    #[borsh(skip)]
+    pub edition: Edition,
     pub index: IndexId,
     pub database: Space,
     /// The words of [`Schema::parse`].
@@ -52,7 +67,8 @@ pub struct Task {
     /// The words of [`Search::parse`].
     pub search: Vec<Bytes>,
     pub step: Step,
-    /// Those that an earlier [`Answer::NeedsPages`] has asked for.
+    /// Those that an earlier [`Answer::NeedsPages`] has asked for. The key of a hash itself
+    /// says that one of its pages is lost.
     pub pages: BTreeMap<Key, Bytes>,
 }
 
@@ -81,13 +97,29 @@ pub struct Scan {
 /// What a scan returns besides its counts.
 #[derive(Clone, Debug, Default, PartialEq, BorshSerialize, BorshDeserialize)]
 pub enum Output {
-    /// Those of its matches.
+    /// Those of its documents.
     #[default]
     Statistics,
-    /// Its best matches. Their scores use these statistics of all shards.
+    /// Like [`Output::Ranked`] with these statistics, and with versions.
     Hits(Statistics),
     /// Nothing else. Its query must be `*`.
     Counts,
+    /// Its best matches. Not in [`Edition::Level6`].
+    Ranked {
+        /// Those of all shards, for the scores. `None` if it is the only shard.
+        statistics: Option<Statistics>,
+        /// They cost a read of each key.
+        has_versions: bool,
+    },
+}
+
+/// Where the next step begins. The client's node returns it to the leader unread.
+#[derive(Clone, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
+pub enum Cursor {
+    /// Only leaders of release 0.7 make these two.
+    Prefixes(Option<Key>),
+    Rows(Vec<Range<Vec<u8>>>, bool, Vec<u8>),
+    Own(Bytes),
 }
 
 #[derive(Clone, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
@@ -104,21 +136,23 @@ pub enum Answer {
     Due(Vec<Key>),
     /// The message for the client.
     Refused(String),
+    /// In place of [`Answer::NeedsPages`]. Not in [`Edition::Level6`].
+    NeedsHash(LackingHash),
 }
 
 #[derive(Clone, Debug, Default, PartialEq, BorshSerialize, BorshDeserialize)]
 pub struct Scanned {
     /// With `KNN`, it may omit those beyond the horizon.
     pub matches: u64,
-    /// Documents that meet the conditions, but do not fit the schema.
+    /// Documents that do not fit the schema, whatever the query.
     pub rejected: u64,
-    /// One of them.
+    /// One of them, for [`Output::Counts`].
     pub rejection: Option<Rejection>,
     pub statistics: Statistics,
     pub hits: Vec<Hit>,
     /// Those of the first hits, if they are small. That saves a round trip.
     pub contents: Vec<Content>,
-    /// Only from the first step: the keys with index rows, and whether others have yet to get them.
+    /// Only from the first step: the keys with entries, and whether others have yet to get them.
     pub indexed: u64,
     pub is_backfilling: bool,
     /// `None` after the last step.
@@ -131,14 +165,6 @@ pub struct Rejection {
     pub cause: String,
 }
 
-struct Run<'a, R> {
-    task: &'a Task,
-    search: &'a Search<'a>,
-    rows: &'a R,
-    bytes_max: usize,
-    read_bytes: usize,
-}
-
 impl Answer {
     pub fn encode(&self) -> Bytes {
         encode_with_format(FORMAT, self)
@@ -149,145 +175,64 @@ impl Answer {
     }
 }
 
+impl Output {
+    fn is_of_only_shard(&self) -> bool {
+        matches!(self, Output::Ranked { statistics: None, .. })
+    }
+
+    fn has_versions(&self) -> bool {
+        matches!(self, Output::Hits(_) | Output::Ranked { has_versions: true, .. })
+    }
+}
+
 impl Task {
     pub fn encode(&self) -> Bytes {
-        encode_with_format(FORMAT, self)
+        let is_current = self.edition == Edition::Current;
+        encode_with_format(if is_current { CURRENT_TASK_FORMAT } else { FORMAT }, self)
     }
 
     pub fn decode(bytes: Bytes) -> Result<Task, DecodeError> {
-        decode_with_format(FORMAT, "the step of a search", bytes)
+        let (format, edition) = match bytes.first() {
+            Some(&FORMAT) => (FORMAT, Edition::Level6),
+            _ => (CURRENT_TASK_FORMAT, Edition::Current),
+        };
+        Ok(Task { edition, ..decode_with_format(format, "the step of a search", bytes)? })
     }
 
     /// Only [`Step::Check`] has changes.
     ///
     /// # Errors
     /// If the rows cannot be read.
-    pub fn run<R: Rows>(&self, rows: &R, changes: Changes) -> Result<Answer, R::Error> {
-        match self.try_run(rows, changes) {
-            Ok(answer) => Ok(answer),
-            Err(Stop::Refused(error)) => Ok(Answer::Refused(error.to_string())),
-            Err(Stop::NeedsPages(pages)) => Ok(Answer::NeedsPages(pages)),
-            Err(Stop::Conflict) => Ok(Answer::Conflict),
-            Err(Stop::Rows(error)) => Err(error),
-        }
+    pub fn run(&self, rows: &dyn Rows, changes: Changes) -> Result<Answer, Unreadable> {
+        Ok(match self.try_run(rows, changes) {
+            Ok(answer) => answer,
+            Err(Stop::Refused(error)) => Answer::Refused(error.to_string()),
+            Err(Stop::InvalidIndex) => Answer::Refused(INVALID_INDEX.to_owned()),
+            Err(Stop::NeedsPages(hash)) if self.edition == Edition::Level6 => {
+                Answer::NeedsPages(hash.pages)
+            }
+            Err(Stop::NeedsPages(hash)) => Answer::NeedsHash(*hash),
+            Err(Stop::Conflict) => Answer::Conflict,
+            Err(Stop::Unreadable) => return Err(Unreadable),
+        })
     }
 
-    fn try_run<R: Rows>(&self, rows: &R, changes: Changes) -> Result<Answer, Stop<R::Error>> {
+    fn try_run(&self, rows: &dyn Rows, changes: Changes) -> Result<Answer, Stop> {
         let schema = Schema::parse(&self.definition)?;
-        let search = Search::parse(&schema, &self.search)?;
-        let bytes_max = STEP_BYTES / (1 + search.query.conditions / CONDITIONS_PER_READ);
-        let mut run = Run { task: self, search: &search, rows, bytes_max, read_bytes: 0 };
+        let search = Search::parse(&schema, &self.search, self.edition)?;
+        let run = Run {
+            task: self,
+            search: &search,
+            rows,
+            meter: &Meter::new(rows.scale().of(STEP_WORK)),
+            plan: &Plan::new(&search),
+            shape: &run::shape_of(&search),
+            has_read_document: false.into(),
+        };
         match &self.step {
             Step::Check => run.check(changes),
-            Step::Scan(scan) => scan::run(&mut run, scan),
-            Step::Load(keys) => run.load(keys).map(Answer::Loaded),
+            Step::Scan(scan) => scan::run(&run, scan),
+            Step::Load(keys) => run.load(keys, usize::MAX).map(Answer::Loaded),
         }
-    }
-}
-
-impl<R: Rows> Run<'_, R> {
-    /// A write conflicts if its key matches in the view, or with any new value.
-    fn check(&mut self, Changes { mut writes, clock }: Changes) -> Result<Answer, Stop<R::Error>> {
-        planted_bug!(self.rows, SearchComparesResults, writes = self.net_effect(writes)?);
-        for Write { key, value } in &writes {
-            if let Some((tag, value)) = value
-                // The changes lack the pages of that moment.
-                && (self.is_indexed(*tag) && tag.has_pages || self.may_match(key, *tag, value)?)
-            {
-                return Ok(Answer::Conflict);
-            }
-        }
-        planted_bug!(self.rows, SearchChecksOnlyNewValues, return Ok(Answer::Unchanged(clock)));
-        for key in BTreeSet::from_iter(writes.iter().map(|write| &write.key)) {
-            if let Some(old) = self.rows.get(key).map_err(Stop::Rows)?
-                && self.may_match(key, old.head.tag, &old.value)?
-            {
-                return Ok(Answer::Conflict);
-            }
-        }
-        Ok(Answer::Unchanged(clock))
-    }
-
-    fn may_match(&mut self, key: &Key, tag: Tag, value: &Bytes) -> Result<bool, Stop<R::Error>> {
-        if self.read_bytes > CHECK_STEPS_MAX * self.bytes_max {
-            return Ok(true);
-        }
-        if !self.is_indexed(tag) {
-            self.read_bytes += value.len();
-            return Ok(false);
-        }
-        match self.read(key, tag, value) {
-            Ok(document) => {
-                let fields = Fields::new(self.search.schema, &document);
-                let is_match = self.search.query.judge(&fields) == Verdict::Match;
-                self.read_bytes += document.finish(key.as_bytes())?;
-                Ok(is_match)
-            }
-            Err(Stop::NeedsPages(_)) => Ok(true),
-            Err(stop) => Err(stop),
-        }
-    }
-
-    /// Only for a planted bug: the writes that a second reading of the shard would notice.
-    fn net_effect(&self, writes: Vec<Write>) -> Result<Vec<Write>, Stop<R::Error>> {
-        let mut net = Vec::new();
-        let last: BTreeMap<_, _> = writes.into_iter().map(|one| (one.key, one.value)).collect();
-        for (key, value) in last {
-            let old = self.rows.get(&key).map_err(Stop::Rows)?;
-            if old.map(|old| (old.head.tag, old.value)) != value {
-                net.push(Write { key, value });
-            }
-        }
-        Ok(net)
-    }
-
-    fn load(&mut self, keys: &[Key]) -> Result<Vec<Content>, Stop<R::Error>> {
-        let mut contents = Vec::new();
-        for key in keys {
-            let stored = self.find(key)?.ok_or(Stop::Conflict)?;
-            let Some(document) = self.read_next(key, stored.head.tag, &stored.value)? else {
-                break;
-            };
-            let content = self.search.content(key, &Fields::new(self.search.schema, &document))?;
-            self.read_bytes += content.bytes() + document.finish(key.as_bytes())?;
-            contents.push(content);
-        }
-        Ok(contents)
-    }
-
-    /// `None` unless it has the type of the index.
-    fn find(&self, key: &Key) -> Result<Option<Stored>, Stop<R::Error>> {
-        let stored = self.rows.get(key).map_err(Stop::Rows)?;
-        Ok(stored.filter(|stored| self.is_indexed(stored.head.tag)))
-    }
-
-    fn is_spent(&self) -> bool {
-        self.read_bytes >= self.bytes_max
-    }
-
-    fn is_indexed(&self, tag: Tag) -> bool {
-        tag.value_type == self.search.schema.value_type
-    }
-
-    /// `None` if the step should end before this document. The first one is always read.
-    fn read_next(
-        &mut self,
-        key: &Key,
-        tag: Tag,
-        value: &Bytes,
-    ) -> Result<Option<Document>, Stop<R::Error>> {
-        let is_first = self.read_bytes == 0;
-        if self.is_spent() {
-            return Ok(None);
-        }
-        match self.read(key, tag, value) {
-            Err(Stop::NeedsPages(_)) if !is_first => Ok(None),
-            document => document.map(Some),
-        }
-    }
-
-    fn read(&mut self, key: &Key, tag: Tag, value: &Bytes) -> Result<Document, Stop<R::Error>> {
-        self.read_bytes += key.as_bytes().len() + value_bytes(tag, value);
-        read_document(self.rows, &self.task.pages, key, tag, value)
     }
 }

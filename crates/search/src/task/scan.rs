@@ -1,343 +1,335 @@
-//! The step that finds matches: among the candidates of the index rows, or among all keys under the
-//! prefixes. Either way, [`crate::query::Query::judge`] decides.
+//! The step that finds matches. It passes the stored segments, and then the keys that they cannot
+//! answer for. From those it builds one more segment, in memory.
 
-use super::{Answer, Output, Rejection, Run, Scan, Scanned};
-use crate::error::shown;
+use super::collector::{Collector, Goal, Resume};
+use super::opened::{Opened, StoredIndex};
+use super::run::Run;
+use super::{Answer, Cursor, Output, Rejection, Scan, Scanned};
+use crate::entry::{Batch, Entry, Shape, TERM_RULES};
 use crate::fields::Fields;
-use crate::index::plan::Plan;
-use crate::index::{IndexRows, terms};
-use crate::query::{Gauge, Verdict};
-use crate::rows::Stop;
-use crate::{Content, Listing, Ranking, Rows};
+use crate::index::IndexRows;
+use crate::stop::{Stop, Valid};
+use crate::{Content, Edition, Listing, Statistics};
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
-use flotilla_types::index::LAG_COST_MAX;
 use flotilla_types::{Key, Stored};
-use std::collections::BTreeSet;
-use std::ops::{Bound, ControlFlow};
+use std::collections::BTreeMap;
+use std::ops::Bound;
 
 const DUE_KEYS_MAX: usize = 128;
-/// What these cost of a step's bytes: finding a row by its name, and passing one in order.
-const FIND_BYTES: usize = 256;
-const PASS_BYTES: usize = 32;
-/// Comparing a packed vector takes this part of the time for a document of its size.
-const VECTOR_DIVISOR: usize = 8;
-/// Each step reads all marks. With more, and above twice the usual lag, it reads the prefixes.
-const MARKS_MAX: u64 = 1_000;
-/// The only step of a shard returns the content of its hits, if it has read no more than this.
-const SMALL_STEP_BYTES: usize = 32 << 10;
+/// One listing of the prefixes passes this much.
+const LISTED_BYTES_MAX: usize = 256 << 10;
+/// The only step of a shard returns the content of so many hits, up to these bytes.
+const EARLY_HITS_MAX: usize = 128;
+const EARLY_CONTENT_BYTES_MAX: usize = 64 << 10;
 
-/// Where the next step begins.
-#[derive(Clone, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
-pub enum Cursor {
-    /// After this key under the prefixes.
-    Prefixes(Option<Key>),
-    /// At this row of the plan. The marked keys follow.
-    Rows(Plan, Vec<u8>),
-    /// At this marked key.
-    Marks(Bytes),
+/// The content of a [`Cursor`].
+#[derive(BorshSerialize, BorshDeserialize)]
+struct Position {
+    /// Only for a shard that uses its own statistics.
+    own_pass: Option<OwnPass>,
+    /// Whether an earlier step has visited the keys outside of the stored segments.
+    has_only_segments: bool,
+    place: Place,
 }
 
-struct Scanner<'r, 'a, R> {
-    run: &'r mut Run<'a, R>,
+#[derive(BorshSerialize, BorshDeserialize)]
+enum OwnPass {
+    /// With the sums so far.
+    Counting(Statistics),
+    Ranking(Statistics),
+}
+
+/// In the order of a pass.
+#[derive(Clone, BorshSerialize, BorshDeserialize)]
+enum Place {
+    Entries {
+        segment: u32,
+        from: Resume,
+    },
+    /// The keys of its untrusted entries.
+    Untrusted {
+        segment: u32,
+        from: u32,
+    },
+    /// From this marked key on.
+    Marks(Bytes),
+    /// After this key under the prefixes.
+    Keys(Option<Key>),
+}
+
+struct Scanner<'r, 'a> {
+    run: &'r Run<'a>,
     scan: &'r Scan,
-    gauge: Option<Gauge<'a>>,
-    /// The names of the marked keys, if it uses the index rows.
-    marked: BTreeSet<Bytes>,
-    scanned: Scanned,
-    ranking: Ranking,
+    collector: Collector<'r, 'a>,
+    index: Option<StoredIndex<'a>>,
+    stored_shape: &'a Shape<'a>,
+    /// By their positions. A second pass in this step needs them again.
+    opened: BTreeMap<u32, Opened<'a>>,
+    has_only_segments: bool,
+    /// Of the keys that it has read.
+    batch: Batch<'a>,
     due: Vec<Key>,
 }
 
-type Stepped<T, R> = Result<T, Stop<<R as Rows>::Error>>;
+pub(super) fn run(run: &Run, scan: &Scan) -> Result<Answer, Stop> {
+    let indexes = run.rows.indexes();
+    let found = indexes.find(run.task.index).filter(|(_, own)| own.scope.term_rules == TERM_RULES);
+    let index = found.map(|(number, index)| IndexRows { rows: run.rows, number, index });
+    let mut answer = run_on(run, scan, index);
+    if let (Err(Stop::InvalidIndex), Some((number, _))) = (&answer, found) {
+        run.rows.note_invalid_index(number);
+    }
+    if let (Ok(Answer::Scanned(scanned)), None) = (&mut answer, &scan.from) {
+        scanned.indexed = found.map_or(0, |(_, index)| index.state.progress.counts.entries());
+        scanned.is_backfilling =
+            found.map_or(indexes.has_room(), |(_, index)| !index.is_complete());
+    }
+    answer
+}
 
-pub(super) fn run<R: Rows>(run: &mut Run<R>, scan: &Scan) -> Stepped<Answer, R> {
-    let (rows, search) = (run.rows, run.search);
-    let indexes = rows.indexes();
-    let term_rules = search.schema.term_rules();
-    let index = indexes.find(run.task.index).filter(|(_, own)| own.scope.term_rules == term_rules);
-    let index = index.map(|(number, index)| IndexRows { rows, number, index });
+fn run_on(run: &Run, scan: &Scan, index: Option<IndexRows>) -> Result<Answer, Stop> {
+    let Position { own_pass, has_only_segments, place } = match &scan.from {
+        None => Position::first(run, scan),
+        Some(Cursor::Own(bytes)) => borsh::from_slice(bytes).map_err(|_| Stop::Conflict)?,
+        Some(_) => return Err(Stop::Conflict),
+    };
+    let stored_shape = Shape::whole(run.search.schema);
     let mut scanner = Scanner {
         run,
         scan,
-        gauge: search.query.gauge(),
-        marked: BTreeSet::new(),
-        scanned: Scanned::default(),
-        ranking: search.ranking().within(scan.horizon.clone()),
+        collector: Collector::new(run, scan, goal_of(run, scan, own_pass.as_ref())),
+        index: index.map(StoredIndex::open).transpose()?.flatten(),
+        stored_shape: &stored_shape,
+        opened: BTreeMap::new(),
+        has_only_segments,
+        batch: run.batch(),
         due: Vec::new(),
     };
-    let cursor = match (&scan.from, &index) {
-        (Some(cursor), _) => cursor.clone(),
-        (None, Some(index)) => scanner.begin(index)?,
-        (None, None) => {
-            scanner.scanned.is_backfilling = indexes.has_room();
-            Cursor::Prefixes(None)
+    let mut next = scanner.walk(place)?;
+    if !scanner.due.is_empty() {
+        return Ok(Answer::Due(scanner.due));
+    }
+    let in_memory = scanner.visit_batch()?;
+    let own_pass = match own_pass {
+        Some(OwnPass::Counting(mut sums)) => {
+            sums.add(&std::mem::take(&mut scanner.collector.scanned.statistics));
+            if next.is_some() {
+                Some(OwnPass::Counting(sums))
+            } else {
+                next = scanner.begin_ranking(sums.clone(), in_memory)?;
+                Some(OwnPass::Ranking(sums))
+            }
         }
+        other => other,
     };
-    scanner.scanned.next = match (cursor, &index) {
-        (Cursor::Prefixes(after), _) => scanner.scan_prefixes(after)?,
-        (cursor, Some(index)) => scanner.scan_index(index, cursor)?,
-        (_, None) => return Err(Stop::Conflict),
-    };
-    scanner.finish()
+    let has_only_segments = scanner.has_only_segments;
+    let cursor = next.map(|place| {
+        let position = borsh::to_vec(&Position { own_pass, has_only_segments, place });
+        Cursor::Own(position.expect("lengths are below 4 GiB").into())
+    });
+    scanner.finish(cursor)
 }
 
-impl<R: Rows> Scanner<'_, '_, R> {
-    fn begin(&mut self, index: &IndexRows<R>) -> Stepped<Cursor, R> {
-        let counts = index.index.state.progress.counts;
-        self.scanned.indexed = counts.listed + counts.rejected + counts.unlisted;
-        self.scanned.is_backfilling = !index.index.is_complete();
-        let lag = index.index.lag();
-        let is_far_behind = lag.keys > MARKS_MAX && lag.cost() > 2 * LAG_COST_MAX;
-        let search = self.run.search;
-        let plan = match self.scan.output {
-            _ if self.scanned.is_backfilling || is_far_behind => None,
-            Output::Counts if self.run.rows.has_foreign_rows() => None,
-            Output::Counts => {
-                self.count_listed(index)?;
-                Some(Plan::of(index, &[]))
-            }
-            Output::Statistics | Output::Hits(_) => {
-                let proposal = search.query.proposal(search.schema);
-                Plan::choose(index, proposal.as_ref(), self.gauge.map(|gauge| gauge.field()))?
-            }
-        };
-        Ok(plan.map_or(Cursor::Prefixes(None), |plan| Cursor::Rows(plan, Vec::new())))
+fn goal_of(run: &Run, scan: &Scan, own_pass: Option<&OwnPass>) -> Goal {
+    match (own_pass, &scan.output) {
+        (Some(OwnPass::Counting(_)), _) => Goal::Statistics,
+        (Some(OwnPass::Ranking(sums)), _) | (None, Output::Hits(sums)) => Goal::Hits(sums.clone()),
+        (None, Output::Ranked { statistics, .. }) => {
+            Goal::Hits(statistics.clone().unwrap_or_default())
+        }
+        (None, Output::Statistics) if run.search.edition == Edition::Level6 => {
+            Goal::StatisticsOfMatches
+        }
+        (None, Output::Statistics) => Goal::Statistics,
+        (None, Output::Counts) => Goal::Counts,
     }
+}
 
-    /// Takes the counts from the state of the index, without the keys that the scan will read.
-    fn count_listed(&mut self, index: &IndexRows<R>) -> Stepped<(), R> {
-        let marked = index.marked_keys()?;
-        let mut counts = index.index.state.progress.counts;
-        for name in &marked {
-            if let Some(list) = index.list_of(name)? {
-                let count = list.count_in(&mut counts);
-                *count = count.saturating_sub(1);
+impl Position {
+    fn first(run: &Run, scan: &Scan) -> Position {
+        let must_count = scan.output.is_of_only_shard() && run.search.needs_statistics();
+        let own_pass = must_count.then(|| OwnPass::Counting(Statistics::default()));
+        Position { own_pass, has_only_segments: false, place: Place::FIRST }
+    }
+}
+
+impl Place {
+    const FIRST: Place = Place::Entries { segment: 0, from: Resume::Start };
+}
+
+impl<'a> Scanner<'_, 'a> {
+    /// Returns the place at which the next step begins.
+    fn walk(&mut self, mut place: Place) -> Result<Option<Place>, Stop> {
+        loop {
+            let next = match place {
+                Place::Entries { segment, from } => self.visit_entries(segment, from)?,
+                Place::Untrusted { segment, from } => self.read_untrusted(segment, from)?,
+                Place::Marks(from) => self.read_marked(from)?,
+                Place::Keys(after) => self.read_listed(after)?,
+            };
+            match next {
+                Some(next) if !self.run.meter.is_spent() && self.due.is_empty() => place = next,
+                next => return Ok(next),
             }
         }
-        self.scanned.matches = counts.listed;
-        self.scanned.rejected = counts.rejected;
-        if counts.rejected > 0 {
-            self.scanned.rejection = self.find_rejection(index, &marked)?;
-        }
-        Ok(())
     }
 
-    fn find_rejection(
+    /// Returns the segment of the keys that it has read.
+    fn visit_batch(&mut self) -> Result<Option<Opened<'a>>, Stop> {
+        if self.batch.is_empty() {
+            return Ok(None);
+        }
+        let segment =
+            self.run.open_in_memory(std::mem::replace(&mut self.batch, self.run.batch()))?;
+        self.collector.visit_whole(&segment)?;
+        Ok(Some(segment))
+    }
+
+    /// If this step has counted all keys, it continues with the segments that it has opened.
+    fn begin_ranking(
         &mut self,
-        index: &IndexRows<R>,
-        marked: &BTreeSet<Bytes>,
-    ) -> Stepped<Option<Rejection>, R> {
-        let names = terms::rejected_rows();
-        let mut found = None;
-        index.scan(&names.start[..]..&names.end[..], &mut |name, _| {
-            let key = terms::split_row(name).map(|(_, key)| key);
-            found = key.filter(|key| !marked.contains(*key)).map(<[u8]>::to_vec);
-            if found.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
-        })?;
-        let Some(key) = found.map(|name| index.key(&name)).transpose()? else { return Ok(None) };
-        let Some(Stored { head, value }) = self.run.find(&key)? else { return Ok(None) };
-        match self.run.read(&key, head.tag, &value) {
-            Ok(document) => Ok(rejection(&key, &Fields::new(self.run.search.schema, &document))),
-            Err(Stop::NeedsPages(_)) => Ok(None),
-            Err(stop) => Err(stop),
+        statistics: Statistics,
+        in_memory: Option<Opened<'a>>,
+    ) -> Result<Option<Place>, Stop> {
+        if self.scan.from.is_some() {
+            return Ok(Some(Place::FIRST));
         }
+        self.collector.goal = Goal::Hits(statistics);
+        self.has_only_segments = true;
+        if let Some(segment) = in_memory {
+            self.collector.visit_whole(&segment)?;
+        }
+        self.run.meter.extend(self.run.meter.spent());
+        self.walk(Place::FIRST)
     }
 
-    fn scan_prefixes(&mut self, mut after: Option<Key>) -> Stepped<Option<Cursor>, R> {
-        let Run { task, search, rows, bytes_max, .. } = *self.run;
+    fn open(&mut self, segment: u32) -> Result<Opened<'a>, Stop> {
+        if let Some(opened) = self.opened.remove(&segment) {
+            return Ok(opened);
+        }
+        let Run { plan, meter, .. } = *self.run;
+        let index = self.index.as_mut().ok_or(Stop::Conflict)?;
+        index.open_segment(segment as usize, plan, self.stored_shape, meter, self.scan.requested_at)
+    }
+
+    fn visit_entries(&mut self, segment: u32, from: Resume) -> Result<Option<Place>, Stop> {
+        if self.index.as_ref().is_none_or(|index| segment as usize >= index.segments()) {
+            return Ok((!self.has_only_segments).then(|| Place::Marks(Bytes::new())));
+        }
+        let opened = self.open(segment)?;
+        let next = match self.collector.visit(&opened, from)? {
+            Some(from) => Place::Entries { segment, from },
+            None if self.has_only_segments || opened.untrusted.is_empty() => {
+                Place::Entries { segment: segment + 1, from: Resume::Start }
+            }
+            None => Place::Untrusted { segment, from: 0 },
+        };
+        self.opened.insert(segment, opened);
+        Ok(Some(next))
+    }
+
+    fn read_untrusted(&mut self, segment: u32, from: u32) -> Result<Option<Place>, Stop> {
+        let opened = self.open(segment)?;
+        for id in opened.untrusted.ids().skip_while(|id| *id < from as usize) {
+            let key = self.run.key(&opened.matcher.reader.key(id)?)?;
+            if !self.read(&key, &self.run.find(&key)?.valid()?)? {
+                return Ok(Some(Place::Untrusted { segment, from: id as u32 }));
+            }
+        }
+        self.opened.insert(segment, opened);
+        Ok(Some(Place::Entries { segment: segment + 1, from: Resume::Start }))
+    }
+
+    fn read_marked(&mut self, from: Bytes) -> Result<Option<Place>, Stop> {
+        let Some(index) = &self.index else { return Ok(Some(Place::Keys(None))) };
+        let last_key = index.last_key;
+        let names =
+            Vec::from_iter(index.marked.range((Bound::Included(from), Bound::Unbounded)).cloned());
+        for (position, name) in names.into_iter().enumerate() {
+            let key = self.run.key(&name)?;
+            let is_late = position > 0 && self.run.meter.is_spent();
+            if is_late
+                || self.run.find(&key)?.map(|one| self.read(&key, &one)).transpose()? == Some(false)
+            {
+                return Ok(Some(Place::Marks(name)));
+            }
+        }
+        Ok(last_key.map(|last| Place::Keys(Some(last.clone()))))
+    }
+
+    fn read_listed(&mut self, mut after: Option<Key>) -> Result<Option<Place>, Stop> {
+        let Run { task, search, rows, meter, .. } = *self.run;
         let ranges = search.schema.ranges_after(task.database, after.as_ref());
+        let bytes_max = rows.scale().of(LISTED_BYTES_MAX);
         let Listing { rows, stopped_at } =
-            rows.list(&ranges, search.schema.value_type, bytes_max).map_err(Stop::Rows)?;
+            rows.list(&ranges, search.schema.value_type, bytes_max)?;
         for (key, stored) in rows {
-            if !self.judge(&key, &stored)? {
-                return Ok(Some(Cursor::Prefixes(after)));
+            if !self.read(&key, &stored)? {
+                return Ok(Some(Place::Keys(after)));
             }
             after = Some(key);
         }
-        Ok(stopped_at.map(|last| Cursor::Prefixes(Some(last))))
+        let Some(last) = stopped_at else { return Ok(None) };
+        meter.spend(bytes_max / 2);
+        Ok(Some(Place::Keys(Some(last))))
     }
 
-    fn scan_index(&mut self, index: &IndexRows<R>, cursor: Cursor) -> Stepped<Option<Cursor>, R> {
-        self.marked = index.marked_keys()?;
-        let mut first_mark = Bytes::new();
-        match cursor {
-            Cursor::Rows(plan, from) => {
-                if let Some(next) = self.scan_rows(index, &plan, from)? {
-                    return Ok(Some(Cursor::Rows(plan, next)));
-                }
-            }
-            Cursor::Marks(name) => first_mark = name,
-            Cursor::Prefixes(_) => unreachable!("it needs no index"),
-        }
-        let marked = std::mem::take(&mut self.marked);
-        for name in marked.range::<Bytes, _>((Bound::Included(first_mark), Bound::Unbounded)) {
-            if !self.judge_candidate(index, name)? {
-                return Ok(Some(Cursor::Marks(name.clone())));
-            }
-        }
-        Ok(None)
-    }
-
-    /// Returns the row at which the next step begins.
-    fn scan_rows(
-        &mut self,
-        index: &IndexRows<R>,
-        plan: &Plan,
-        from: Vec<u8>,
-    ) -> Stepped<Option<Vec<u8>>, R> {
-        for names in plan.ranges.iter().filter(|names| names.end > from) {
-            let start = (&names.start).max(&from);
-            if self.run.is_spent() {
-                return Ok(Some(start.clone()));
-            }
-            let mut end = None;
-            index.scan(&start[..]..&names.end[..], &mut |name, value| {
-                end = match self.visit_row(index, plan, name, value) {
-                    Ok(true) => return ControlFlow::Continue(()),
-                    Ok(false) => Some(Ok(name.to_vec())),
-                    Err(stop) => Some(Err(stop)),
-                };
-                ControlFlow::Break(())
-            })?;
-            if end.is_some() {
-                return end.transpose();
-            }
-            self.run.read_bytes += FIND_BYTES;
-        }
-        Ok(None)
-    }
-
-    /// Returns false if the step should end before this row.
-    fn visit_row(
-        &mut self,
-        index: &IndexRows<R>,
-        plan: &Plan,
-        name: &[u8],
-        value: &[u8],
-    ) -> Stepped<bool, R> {
-        let Some((term, key)) = terms::split_row(name) else { return Err(Stop::Conflict) };
-        if self.run.is_spent() {
-            return Ok(false);
-        }
-        let mut bytes = PASS_BYTES + value.len() / VECTOR_DIVISOR;
-        let mut is_candidate = !self.marked.contains(key);
-        if is_candidate && plan.may_repeat {
-            let list = index.list_of(key)?;
-            bytes += FIND_BYTES + list.as_ref().map_or(0, |list| list.0.len());
-            is_candidate = list.is_some_and(|list| plan.first_term(&list) == Some(term));
-        }
-        if let Some(gauge) = self.gauge.filter(|_| is_candidate) {
-            is_candidate = if terms::is_vector(term) {
-                self.is_near(gauge, key, value)
-            } else {
-                let packed =
-                    index.get(&terms::term_row(&terms::vector_term(gauge.field()), key))?;
-                bytes += FIND_BYTES;
-                packed.is_none_or(|packed| self.is_near(gauge, key, &packed))
-            };
-        }
-        if is_candidate && !self.judge_candidate(index, key)? {
-            return Ok(false);
-        }
-        self.run.read_bytes += bytes;
-        Ok(true)
-    }
-
-    /// Whether a key with these vectors can affect the output.
-    fn is_near(&self, gauge: Gauge, key: &[u8], packed: &[u8]) -> bool {
-        match (gauge.radius, &self.scan.output) {
-            (Some(radius), _) => gauge.measure(packed).is_some_and(|distance| distance <= radius),
-            (None, Output::Hits(_)) => {
-                gauge.measure(packed).is_some_and(|distance| self.ranking.may_add(distance, key))
-            }
-            (None, Output::Statistics | Output::Counts) => true,
-        }
-    }
-
-    /// Like [`Scanner::judge`], for a key that may be gone.
-    fn judge_candidate(&mut self, index: &IndexRows<R>, name: &[u8]) -> Stepped<bool, R> {
-        if self.run.is_spent() {
-            return Ok(false);
-        }
-        let key = index.key(name)?;
-        if let Some(stored) = self.run.find(&key)?
-            && !self.judge(&key, &stored)?
-        {
-            return Ok(false);
-        }
-        self.run.read_bytes += FIND_BYTES;
-        Ok(true)
-    }
-
-    /// Returns false if the step should end before this key.
-    fn judge(&mut self, key: &Key, Stored { head, value }: &Stored) -> Stepped<bool, R> {
-        let search = self.run.search;
-        let Some(document) = self.run.read_next(key, head.tag, value)? else { return Ok(false) };
-        let fields = Fields::new(search.schema, &document);
-        let scanned = &mut self.scanned;
-        let purged = document.without_fields_due_at(self.scan.requested_at);
-        let matches =
-            |rest| search.query.judge(&Fields::new(search.schema, rest)) == Verdict::Match;
-        match search.query.judge(&fields) {
-            // A negation proposes no index rows, so a key that it will match is a candidate now.
-            Verdict::Mismatch | Verdict::Rejected if purged.as_ref().is_some_and(matches) => {
+    /// Adds a key to the batch. Returns false if the step should end before it.
+    fn read(&mut self, key: &Key, stored: &Stored) -> Result<bool, Stop> {
+        let Some(mut document) = self.run.read_next(key, stored)? else { return Ok(false) };
+        if let Some(purged) = document.without_fields_due_at(self.scan.requested_at) {
+            let mut probe = self.run.probe();
+            probe.add(&document)?;
+            probe.add(&purged)?;
+            if probe.has_match()? && self.due.len() < DUE_KEYS_MAX {
                 self.due.push(key.clone());
             }
-            Verdict::Mismatch => {}
-            Verdict::Rejected => {
-                scanned.rejected += 1;
-                scanned.rejection = scanned.rejection.take().or_else(|| rejection(key, &fields));
-            }
-            Verdict::Match if head.is_expired(self.scan.checked_until) => {
-                return Err(Stop::Conflict);
-            }
-            Verdict::Match if purged.is_some() => self.due.push(key.clone()),
-            Verdict::Match => {
-                scanned.matches += 1;
-                match &self.scan.output {
-                    Output::Hits(all) => {
-                        self.ranking.add(search.hit(key.clone(), head.version, &fields, all))
-                    }
-                    Output::Statistics => {
-                        scanned.statistics.count(&search.query.count_terms(&fields))
-                    }
-                    Output::Counts => {}
-                }
-            }
+            document = purged;
         }
-        self.run.read_bytes += document.finish(key.as_bytes())?;
+        let fields = Fields::new(self.run.search.schema, &document);
+        let entry = Entry { deadline: stored.head.end(), fields: Some(&fields) };
+        if let Some(cause) = self.run.add_to(&mut self.batch, key, entry)?
+            && self.collector.goal == Goal::Counts
+        {
+            self.collector.scanned.rejection = Some(Rejection { key: key.clone(), cause });
+        }
         Ok(true)
     }
 
-    fn finish(self) -> Stepped<Answer, R> {
-        let Scanner { run, scan, mut scanned, ranking, mut due, .. } = self;
-        if !due.is_empty() {
-            due.truncate(DUE_KEYS_MAX);
-            return Ok(Answer::Due(due));
-        }
-        scanned.hits = ranking.into_candidates();
-        let is_only_step = scan.from.is_none() && scanned.next.is_none();
-        if is_only_step && run.read_bytes <= SMALL_STEP_BYTES && run.search.has_content() {
-            let keys: Vec<Key> = scanned.hits.iter().map(|hit| hit.key.clone()).collect();
-            scanned.contents = match run.load(&keys) {
-                Ok(contents) => contents,
-                Err(Stop::Rows(error)) => return Err(Stop::Rows(error)),
-                // It concerns the search only if that key is on the page.
-                Err(_) => Vec::new(),
-            };
-            if scanned.contents.iter().map(Content::bytes).sum::<usize>() > 2 * SMALL_STEP_BYTES {
-                scanned.contents.clear();
+    fn finish(self, next: Option<Cursor>) -> Result<Answer, Stop> {
+        let Scanner { run, scan, collector: Collector { scanned, ranking, .. }, .. } = self;
+        let mut scanned = Scanned { hits: ranking.into_candidates(), next, ..scanned };
+        if scan.output.has_versions() {
+            for hit in &mut scanned.hits {
+                hit.version = run.rows.version(&hit.key)?.valid()?;
             }
+        }
+        let is_only_step = scan.from.is_none() && scanned.next.is_none();
+        // Of several shards with many matches, most hits are not on the page.
+        let are_likely =
+            scan.output.is_of_only_shard() || scanned.matches == scanned.hits.len() as u64;
+        if is_only_step
+            && are_likely
+            && scanned.hits.len() <= EARLY_HITS_MAX
+            && run.search.has_content()
+        {
+            scanned.contents = early_contents(run, &scanned)?;
         }
         Ok(Answer::Scanned(Box::new(scanned)))
     }
 }
 
-/// `None` if all values fit.
-fn rejection(key: &Key, fields: &Fields) -> Option<Rejection> {
-    let field = fields.first_invalid()?;
-    let (kind, name) = (field.kind.name(), shown(&field.name));
-    let cause = format!("a value does not fit the {kind} field `{name}`");
-    Some(Rejection { key: key.clone(), cause })
+fn early_contents(run: &Run, scanned: &Scanned) -> Result<Vec<Content>, Stop> {
+    let keys = Vec::from_iter(scanned.hits.iter().map(|hit| hit.key.clone()));
+    run.meter.extend(run.meter.spent());
+    match run.load(&keys, EARLY_CONTENT_BYTES_MAX) {
+        Err(Stop::Unreadable) => Err(Stop::Unreadable),
+        // An error concerns the search only if that key is on the page.
+        contents => {
+            let bytes_of = |all: &Vec<Content>| all.iter().map(Content::bytes).sum::<usize>();
+            let is_small = |all: &Vec<Content>| bytes_of(all) <= 2 * EARLY_CONTENT_BYTES_MAX;
+            Ok(contents.ok().filter(is_small).unwrap_or_default())
+        }
+    }
 }

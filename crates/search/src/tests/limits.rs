@@ -1,7 +1,7 @@
 //! No schema or query lets one document take unbounded time or memory.
 
 use super::{Index, words};
-use crate::{Schema, Search};
+use crate::{Edition, Schema, Search};
 
 const TOO_MUCH_WORK: &str = "exceeds the limit of 5000000 steps";
 
@@ -19,26 +19,37 @@ fn assert_refused(index: &Index, query: &str, options: &str, cause: &str) {
 fn values_that_a_schema_multiplies_are_counted() {
     let document = format!("[[{}]]", repeat(25_000, ",", |_| "0".into()));
     let schema = format!("SCHEMA $[{}] AS n NUMERIC", repeat(400, ",", |_| "0".into()));
-    assert_refused(&Index::of_documents(&schema, &[&document]), "*", "", TOO_MUCH_WORK);
+    assert!(Index::of_documents(&schema, &[&document]).rejections().1.contains(TOO_MUCH_WORK));
     assert_eq!(Index::of_documents("SCHEMA $[0] AS n NUMERIC", &[&document]).ranked("*", ""), "a");
 
     let schema = format!("SCHEMA {}", repeat(1_000, " ", |n| format!("t AS t{n} TEXT")));
     let index = Index::of_hashes(&schema, &[&format!("HSET a t {}", "x".repeat(60_000))]);
-    assert_refused(&index, "word", "", TOO_MUCH_WORK);
+    assert!(index.rejections().1.contains(TOO_MUCH_WORK));
 }
 
 #[test]
-fn conditions_on_a_large_value_are_counted() {
+fn many_conditions_pass_a_large_value_once() {
     let document = format!(r#"{{"t":"{}"}}"#, "word,".repeat(200_000));
     let index = Index::of_documents("SCHEMA $.t AS text TEXT $.t AS tags TAG", &[document]);
+    let search =
+        |query: String| index.search_in(&index.shards, &[query.into(), "NOCONTENT".into()]);
     for query in [
         repeat(1_000, "|", |n| format!("x{n}")),
         format!("\"{} x\"", repeat(1_000, " ", |_| "word".into())),
         format!("@tags:{{{}}}", repeat(1_000, "|", |n| format!("x{n}*"))),
     ] {
-        assert_refused(&index, &query, "", TOO_MUCH_WORK);
+        assert_eq!(search(query).unwrap().total, 0);
     }
-    assert_eq!(index.ranked("word -x1 -x2 @tags:{x* | wo*}", "NOCONTENT"), "a");
+    assert_eq!(search("word -x1 -x2 @tags:{\"x\"* | wo*}".into()).unwrap().keys(), "a");
+}
+
+#[test]
+fn work_of_patterns_in_one_segment_has_a_limit() {
+    let document = format!(r#"{{"t":"{}"}}"#, repeat(30_000, " ", |n| format!("w{n}")));
+    let index = Index::of_documents("SCHEMA $.t AS t TEXT", &[document]);
+    let patterns = repeat(1_000, "|", |n| format!("*x{n}"));
+    let error = index.search_in(&index.shards, &[patterns.into()]).unwrap_err();
+    assert!(error.contains("patterns, phrases and ranges exceeds the limit"), "{error}");
 }
 
 #[test]
@@ -80,7 +91,8 @@ fn long_part_costs_nothing_in_shorter_words() {
 #[test]
 fn memory_of_a_search_covers_its_paths_and_its_repeated_parameters() {
     let schema = Schema::parse(&words("ON JSON SCHEMA $.t AS t TEXT")).unwrap();
-    let memory = |line: &str| Search::parse(&schema, &words(line)).unwrap().memory_bytes;
+    let memory =
+        |line: &str| Search::parse(&schema, &words(line), Edition::Current).unwrap().memory_bytes;
     assert!(schema.memory_bytes + memory("word") < 16 << 10);
     assert!(memory(&format!("word RETURN 1 ${}", ".a".repeat(8_000))) > 8_000 * 100);
     let parameter = "x".repeat(1_000);

@@ -76,7 +76,7 @@ fn words_are_stemmed_and_phrases_are_not() {
     ];
     let index = Index::of_hashes("SCHEMA title TEXT INDEXEMPTY body TEXT raw TEXT NOSTEM", &hashes);
     index.assert_finds(
-        "PARAMS 2 p FOXES",
+        "PARAMS 2 p FOXES DIALECT 2",
         &[
             ("run", "a b"),
             ("$p", "a b"),
@@ -115,6 +115,58 @@ fn words_are_stemmed_and_phrases_are_not() {
     index.assert_finds("VERBATIM", &[("run", ""), ("runs", "b")]);
     let index = Index::of_hashes("STOPWORDS 1 Fox SCHEMA title TEXT", &hashes);
     index.assert_finds("", &[("the", "a"), ("fox", "")]);
+}
+
+#[test]
+fn tag_has_one_rule_for_backslashes_however_it_is_spelled() {
+    let index = Index::of_hashes(
+        "SCHEMA m TAG w TEXT",
+        &["HSET a m ann@example.com", r#"HSET b m "ACME\\jo""#, r#"HSET c m 'New York' w "x\\-y""#],
+    );
+    index.assert_finds(
+        r#"PARAMS 8 e "ann\\@example\\.com" j "ACME\\jo" b York x "x\\-y""#,
+        &[
+            ("@m:{$e}", "a"),
+            ("-@m:{$e}", "b c"),
+            (r#"@m:{"ACME\jo"}"#, "b"),
+            (r"@m:{ACME\jo}", "b"),
+            (r"@m:{ACME\\jo}", "b"),
+            ("@m:{$j}", "b"),
+            ("@m:{New $b}", "c"),
+            ("@m:{ new   york | x }", "c"),
+            ("@m:{new *}", "c"),
+            ("$x", "c"),
+        ],
+    );
+}
+
+#[test]
+fn typography_and_script_hide_no_word() {
+    let index = Index::of_documents(
+        "SCHEMA $[0] AS text TEXT $[0] AS tag TAG $[0] AS exact TAG CASESENSITIVE",
+        &[
+            "[\"she said “hello”—l’été\"]",
+            "[\"\u{feff}Folding\u{a0}bike\"]",
+            "[\"Zu\u{308}rich\"]",
+            "[\"使用Linux文件系统。か\u{3099}\"]",
+            "[\"fried rice ids\"]",
+            "[\"fry id\"]",
+        ],
+    );
+    index.assert_finds(
+        "",
+        &[
+            ("hello été", "a"),
+            ("“hello”", "a"),
+            ("fold\u{a0}bike", "b"),
+            ("zürich @tag:{zürich} @exact:{Zürich}", "c"),
+            ("文件 linux が", "d"),
+            ("文件* 用linux文", "d"),
+            ("件文", ""),
+            ("fry", "e f"),
+            ("ids", "e f"),
+        ],
+    );
 }
 
 #[test]
@@ -240,7 +292,7 @@ proptest! {
         let keys = ["a", "b", "c", "d", "e", "f", "g", "h"].into_iter().enumerate();
         let expected = keys.filter(|(bit, _)| bits >> bit & 1 == 1).map(|(_, key)| key);
         let expected = Vec::from_iter(expected).join(" ");
-        Index::of_documents(schema, &documents).assert_finds("", &[(&query, &expected)]);
+        Index::of_documents(schema, &documents).assert_finds("DIALECT 2", &[(&query, &expected)]);
     }
 }
 

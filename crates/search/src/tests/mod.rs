@@ -1,20 +1,22 @@
 //! Runs searches on shards in memory, with the same steps as the client's node.
 
 mod definitions;
-mod index_rows;
+mod dialects;
+mod generated;
 mod limits;
 mod matching;
 mod results;
 mod steps;
 
+use crate::testing::MemoryShard;
 use crate::{
-    Answer, Changes, Content, Hit, Listing, Output, Rows, Scan, Scanned, Schema, Search,
-    Statistics, Step, Task,
+    Answer, Changes, Content, Edition, Hit, Output, Scale, Scan, Scanned, Schema, Search,
+    Statistics, Step, Task, Work, audit, oracle,
 };
 use bytes::Bytes;
 use flotilla_api::redis::Value;
 use flotilla_commands::{CallLimits, MemoryStore};
-use flotilla_types::{Key, KeyHead, KeyRange, Space, Stored, Tag, ValueType, Version};
+use flotilla_types::{Key, KeyHead, Space, Stored, Tag, ValueType, Version};
 use std::collections::BTreeMap;
 
 /// Splits at spaces, except within quotes.
@@ -26,42 +28,10 @@ fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-#[derive(Clone, Default)]
-struct Shard(BTreeMap<Key, Stored>);
-
-impl Rows for Shard {
-    type Error = !;
-
-    fn get(&self, key: &Key) -> Result<Option<Stored>, !> {
-        Ok(self.0.get(key).cloned())
-    }
-
-    fn list(
-        &self,
-        ranges: &[KeyRange],
-        value_type: ValueType,
-        bytes_max: usize,
-    ) -> Result<Listing, !> {
-        let mut listing = Listing { rows: Vec::new(), stopped_at: None };
-        let mut bytes = 0;
-        for (key, stored) in self.0.iter().filter(|(key, _)| ranges.iter().any(|r| r.has_key(key)))
-        {
-            if stored.head.tag.value_type == value_type {
-                listing.rows.push((key.clone(), stored.clone()));
-            }
-            bytes += stored.value.len();
-            if bytes >= bytes_max {
-                listing.stopped_at = Some(key.clone());
-                break;
-            }
-        }
-        Ok(listing)
-    }
-}
-
 struct Index {
     definition: Vec<Bytes>,
-    shards: Vec<Shard>,
+    shards: Vec<MemoryShard>,
+    edition: Edition,
 }
 
 #[derive(Debug, PartialEq)]
@@ -72,13 +42,17 @@ struct Results {
 }
 
 impl Index {
+    fn new(definition: &str, shards: Vec<MemoryShard>) -> Index {
+        Index { definition: words(definition), shards, edition: Edition::Current }
+    }
+
     /// The real commands write the rows.
     fn of_hashes(definition: &str, commands: &[&str]) -> Index {
         let mut store = MemoryStore::new(CallLimits::default());
         for command in commands {
             assert!(!matches!(store.run(command), Value::Error(_)), "{command}");
         }
-        Index { definition: words(definition), shards: vec![Shard(store.rows().clone())] }
+        Index::new(definition, vec![MemoryShard::of(store.rows().clone())])
     }
 
     /// Their keys are `a`, `b` and so on.
@@ -88,12 +62,13 @@ impl Index {
             let head = KeyHead::of_value(Version(1), Tag::of(ValueType::Json), &value, None);
             (Key::new(vec![name]).unwrap(), Stored { head, value })
         };
-        let shard = Shard((b'a'..).zip(documents).map(row).collect());
-        Index { definition: words(&format!("ON JSON {schema}")), shards: vec![shard] }
+        let shard = MemoryShard::of((b'a'..).zip(documents).map(row).collect());
+        Index::new(&format!("ON JSON {schema}"), vec![shard])
     }
 
     fn task(&self, search: &[Bytes], step: Step) -> Task {
         Task {
+            edition: self.edition,
             index: Default::default(),
             database: Space::DEFAULT,
             definition: self.definition.clone(),
@@ -104,21 +79,19 @@ impl Index {
     }
 
     /// Fetches missing pages from the other shards.
-    fn run(
-        &self,
-        shard: &impl Rows<Error = !>,
-        search: &[Bytes],
-        step: Step,
-    ) -> Result<Answer, String> {
+    fn run(&self, shard: &MemoryShard, search: &[Bytes], step: Step) -> Result<Answer, String> {
         let mut task = self.task(search, step);
         loop {
-            let Ok(answer) = Task::decode(task.encode()).unwrap().run(shard, Changes::default());
+            let answer =
+                Task::decode(task.encode()).unwrap().run(shard, Changes::default()).unwrap();
             match Answer::decode(answer.encode()).unwrap() {
                 Answer::Refused(error) => return Err(error),
-                Answer::NeedsPages(wanted) => {
-                    for page in wanted {
-                        let stored = self.shards.iter().find_map(|other| other.0.get(&page.key));
-                        task.pages.insert(page.key, stored.unwrap().value.clone());
+                Answer::NeedsHash(hash) => {
+                    for page in hash.pages {
+                        match self.shards.iter().find_map(|other| other.keys.get(&page.key)) {
+                            Some(stored) => task.pages.insert(page.key, stored.value.clone()),
+                            None => task.pages.insert(hash.key.clone(), Bytes::new()),
+                        };
                     }
                 }
                 answer => return Ok(answer),
@@ -132,7 +105,7 @@ impl Index {
 
     fn scan_each(
         &self,
-        shards: &[impl Rows<Error = !>],
+        shards: &[MemoryShard],
         search: &[Bytes],
         output: Output,
     ) -> Result<Vec<Scanned>, String> {
@@ -152,25 +125,37 @@ impl Index {
         Ok(steps)
     }
 
-    /// The results must be the same with index rows.
+    /// The results must be the same with an index, with tiny segments, and for the oracle.
     fn search_words(&self, words: &[Bytes]) -> Result<Results, String> {
         let results = self.search_in(&self.shards, words)?;
-        let indexed = Vec::from_iter(self.shards.iter().map(|shard| self.with_rows(shard)));
-        let Results { total, hits, .. } = self.search_in(&indexed, words)?;
-        assert_eq!((total, &hits), (results.total, &results.hits), "{words:?}");
+        for scale in [Scale::default(), Scale(11)] {
+            let indexed = Vec::from_iter(self.shards.iter().map(|one| self.with_index(one, scale)));
+            assert_eq!(self.search_in(&indexed, words)?, results, "{words:?}");
+        }
+        for shard in &self.shards {
+            oracle::compare(shard, &self.task(words, Step::Scan(Scan::default())))?;
+        }
         Ok(results)
     }
 
-    fn search_in(
-        &self,
-        shards: &[impl Rows<Error = !>],
-        words: &[Bytes],
-    ) -> Result<Results, String> {
+    fn with_index(&self, shard: &MemoryShard, scale: Scale) -> MemoryShard {
+        let mut shard = MemoryShard { scale, ..shard.clone() };
+        shard.add_index(&self.definition);
+        while shard.step(Work::All) {}
+        assert!(shard.index.as_ref().unwrap().is_complete());
+        assert_eq!(audit(&shard), Ok(None));
+        shard
+    }
+
+    fn search_in(&self, shards: &[MemoryShard], words: &[Bytes]) -> Result<Results, String> {
         let schema = Schema::parse(&self.definition).unwrap();
-        let search = Search::parse(&schema, words).map_err(|error| error.to_string())?;
+        let search =
+            Search::parse(&schema, words, self.edition).map_err(|error| error.to_string())?;
         let mut statistics = Statistics::default();
-        for step in self.scan_each(shards, words, Output::Statistics)? {
-            statistics.add(&step.statistics);
+        if search.needs_statistics() {
+            for step in self.scan_each(shards, words, Output::Statistics)? {
+                statistics.add(&step.statistics);
+            }
         }
         let steps = self.scan_each(shards, words, Output::Hits(statistics))?;
         let mut ranking = search.ranking();
@@ -180,7 +165,7 @@ impl Index {
         let total = ranking.total(steps.iter().map(|step| step.matches).sum());
         let mut hits = Vec::new();
         for hit in ranking.into_page() {
-            let shard = self.shards.iter().find(|shard| shard.0.contains_key(&hit.key)).unwrap();
+            let shard = self.shards.iter().find(|shard| shard.keys.contains_key(&hit.key)).unwrap();
             let answer = self.run(shard, words, Step::Load(vec![hit.key.clone()]))?;
             let Answer::Loaded(mut contents) = answer else { panic!("{answer:?}") };
             hits.push((hit, contents.remove(0)));
@@ -196,6 +181,21 @@ impl Index {
     /// The keys in the order of the reply.
     fn ranked(&self, query: &str, options: &str) -> String {
         self.search(query, options).unwrap_or_else(|error| panic!("{query}: {error}")).keys()
+    }
+
+    /// The documents that `FT.INFO` counts as rejected, and the cause that it names.
+    fn rejections(&self) -> (u64, String) {
+        let of = |shards: &[MemoryShard]| {
+            let steps = self.scan_each(shards, &words("'*' LIMIT 0 0"), Output::Counts).unwrap();
+            let rejection = steps.iter().find_map(|step| step.rejection.clone()).unwrap();
+            (
+                steps.iter().map(|step| step.rejected).sum(),
+                format!("{}: {}", text(rejection.key.as_bytes()), rejection.cause),
+            )
+        };
+        let indexed = Vec::from_iter(self.shards.iter().map(|one| self.with_index(one, Scale(0))));
+        assert_eq!(of(&indexed), of(&self.shards));
+        of(&indexed)
     }
 
     /// Each query must find exactly the keys beside it, which are sorted.

@@ -1,6 +1,7 @@
 //! The order, the pages and the content of results.
 
-use super::{Index, Shard, blob};
+use super::{Index, blob};
+use crate::testing::MemoryShard;
 use flotilla_types::Rng;
 
 #[test]
@@ -37,9 +38,64 @@ fn rare_frequent_and_weighted_words_rank_first() {
     assert_eq!(index.ranked("fox|owl", "SCORER TFIDF"), "e d c b a f");
     assert_eq!(index.ranked("fox|owl=>{$weight: 0.1}", "LIMIT 0 1"), "d");
     assert_eq!(index.ranked("fox ~three", "LIMIT 0 1"), "a");
-    // One document of average length has the word once: ln(1 + 0.5 / 1.5).
-    let score = index.search("owl", "WITHSCORES").unwrap().hits[0].0.score;
-    assert!((score - 0.287_682).abs() < 1e-6, "{score}");
+    // One of six documents has the word, and has 2 of their 14 words.
+    let expected = (1.0f64 + 5.5 / 1.5).ln() * 2.2 / (1.0 + 1.2 * (0.25 + 0.75 * 12.0 / 14.0));
+    let score = |options| index.search("owl", options).unwrap().hits[0].0.score;
+    assert!((score("WITHSCORES") - expected).abs() < 1e-12);
+    assert!((score("SCORER BM25STD.TANH") - (expected / 4.0).tanh()).abs() < 1e-12);
+    assert_eq!(score("SCORER BM25STD.NORM"), 1.0);
+}
+
+#[test]
+fn rarity_of_a_word_comes_from_the_whole_index() {
+    let mut documents = vec![r#"["error w1 w2 w3 w4 w5"]"#; 100];
+    documents[0] = r#"["kafka error error error error w1"]"#;
+    documents[1] = r#"["kafka kafka kafka error w1 w2"]"#;
+    let index = Index::of_documents("SCHEMA $[0] AS t TEXT", &documents);
+    assert_eq!(index.ranked("kafka error", ""), "b a");
+}
+
+#[test]
+fn tags_factors_and_the_exact_word_steer_the_order() {
+    let index = Index::of_hashes(
+        "SCORE_FIELD likes SCHEMA w TEXT g TAG",
+        &["HSET a w cities g basic", "HSET b w city g basic", "HSET c w cities g premium"],
+    );
+    assert_eq!(index.ranked("city", ""), "b a c");
+    assert_eq!(index.ranked("city ~@g:{premium}", ""), "c b a");
+    assert_eq!(index.ranked("@g:{basic} | @g:{premium}=>{$weight: 10}", ""), "c a b");
+    let index = Index::of_hashes(
+        "SCORE_FIELD likes SCHEMA w TEXT",
+        &[
+            "HSET a w 'fox fox fox' likes 10",
+            "HSET b w 'fox owl' likes 11",
+            "HSET c w fox likes 1e4",
+        ],
+    );
+    assert_eq!(index.ranked("fox", ""), "c a b");
+    assert_eq!(index.ranked("fox", "SCORER DOCSCORE"), "c b a");
+}
+
+#[test]
+fn large_integers_match_and_sort_exactly() {
+    let ids = ["1234567890123456790", "1234567890123456789", "18446744073709551615"];
+    let documents = Index::of_documents("SCHEMA $ AS id NUMERIC", &ids);
+    let commands =
+        ["a", "b", "c"].into_iter().zip(ids).map(|(key, id)| format!("HSET {key} id {id}"));
+    let commands = Vec::from_iter(commands);
+    let hashes =
+        Index::of_hashes("SCHEMA id NUMERIC", &Vec::from_iter(commands.iter().map(|one| &one[..])));
+    for index in [documents, hashes] {
+        index.assert_finds(
+            "",
+            &[
+                ("@id==1234567890123456789", "b"),
+                ("@id:[(1234567890123456789 18446744073709551614]", "a"),
+                ("@id!=1234567890123456790", "b c"),
+            ],
+        );
+        assert_eq!(index.ranked("*", "SORTBY id"), "b a c");
+    }
 }
 
 #[test]
@@ -95,6 +151,7 @@ fn return_selects_and_renames_values() {
     assert_eq!(content(&index, ""), "z=1 n=2.50 b=3");
     assert_eq!(content(&index, "SORTBY number"), "number=2.50 z=1 n=2.50 b=3");
     assert_eq!(content(&index, "RETURN 6 b absent number z AS y"), "b=3 number=2.50 y=1");
+    assert_eq!(content(&index, "RETURN 1 __key"), "__key=a");
     let document = r#"{"s":"a\"b","t":true,"o":{"l":[1,2.5]},"z":null}"#;
     let index = Index::of_documents("SCHEMA $.s AS s TAG", &[document]);
     assert_eq!(content(&index, ""), format!("$={document}"));
@@ -113,11 +170,11 @@ fn results_do_not_depend_on_the_shards() {
     let schema = "SCHEMA $.w AS w TEXT $.n AS n NUMERIC \
                   $.v AS v VECTOR FLAT 6 TYPE FLOAT32 DIM 1 DISTANCE_METRIC L2";
     let whole = Index::of_documents(schema, &documents);
-    let mut shards = vec![Shard::default(); 5];
-    for (key, stored) in &whole.shards[0].0 {
-        shards[rng.below(5) as usize].0.insert(key.clone(), stored.clone());
+    let mut shards = vec![MemoryShard::default(); 5];
+    for (key, stored) in &whole.shards[0].keys {
+        shards[rng.below(5) as usize].keys.insert(key.clone(), stored.clone());
     }
-    let split = Index { definition: whole.definition.clone(), shards };
+    let split = Index { definition: whole.definition.clone(), shards, edition: whole.edition };
     for query in ["*", "ant | bee -cat", "cat=>[KNN 7 @v $v]"] {
         for order in ["WITHSCORES", "SORTBY n DESC"] {
             let options = format!("PARAMS 2 v {} {order}", blob(&[4.0]));

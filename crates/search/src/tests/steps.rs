@@ -1,7 +1,8 @@
 //! The steps in a shard: conflicts, their size, and hashes with pages.
 
-use super::{Index, Shard, text, words};
-use crate::{Answer, Changes, Scan, Statistics, Step, Write};
+use super::{Index, text, words};
+use crate::testing::MemoryShard;
+use crate::{Answer, Changes, Scale, Scan, Statistics, Step, Write};
 use flotilla_api::redis::Value;
 use flotilla_commands::{CallLimits, MemoryStore, testing};
 use flotilla_types::{Key, Tag, Timestamp};
@@ -13,7 +14,7 @@ fn scan_step() -> Scan {
 }
 
 fn index_of(store: &MemoryStore) -> Index {
-    Index { definition: words("SCHEMA t TAG"), shards: vec![Shard(store.rows().clone())] }
+    Index::new("SCHEMA t TAG", vec![MemoryShard::of(store.rows().clone())])
 }
 
 #[test]
@@ -22,7 +23,7 @@ fn write_conflicts_if_its_key_matches_in_the_view_or_with_any_new_value() {
     let index = Index::of_hashes("SCHEMA t TAG", &["HSET red t red", "HSET blue t blue", &large]);
     let shard = &index.shards[0];
     let key = |name: &'static str| Key::new(name).unwrap();
-    let value_of = |name| shard.0.get(&key(name)).map(|row| (row.head.tag, row.value.clone()));
+    let value_of = |name| shard.keys.get(&key(name)).map(|row| (row.head.tag, row.value.clone()));
     let string = Some((Tag::STRING, "red".into()));
     for (writes, conflicts) in [
         (vec![], false),
@@ -37,7 +38,7 @@ fn write_conflicts_if_its_key_matches_in_the_view_or_with_any_new_value() {
         let described = format!("{writes:?}");
         let writes = writes.into_iter().map(|(name, value)| Write { key: key(name), value });
         let changes = Changes { writes: writes.collect(), clock: Timestamp(7) };
-        let Ok(answer) = index.task(&words("@t:{red}"), Step::Check).run(shard, changes);
+        let answer = index.task(&words("@t:{red}"), Step::Check).run(shard, changes).unwrap();
         let expected = if conflicts { Answer::Conflict } else { Answer::Unchanged(Timestamp(7)) };
         assert_eq!(answer, expected, "{described}");
     }
@@ -103,7 +104,7 @@ fn rejected_key_is_found_from_the_deadline_of_its_invalid_field_on() {
         store.run(command);
     }
     let index = Index { definition: words("SCHEMA t TAG u NUMERIC"), ..index_of(&store) };
-    let indexed = index.with_rows(&index.shards[0]);
+    let indexed = index.with_index(&index.shards[0], Scale(0));
     let answer_at = |ms, query: &'static str, output| {
         let requested_at = Timestamp(store.now().0 + ms);
         let scan = Scan { requested_at, output, ..Scan::default() };
@@ -129,8 +130,9 @@ fn search_reads_the_same_fields_as_hgetall_from_any_shard() {
         let mut index = index_of(store);
         assert_eq!(index.search("*", "").unwrap().content(1), expected);
         // A renamed hash leaves its pages in their shard.
-        let pages = index.shards[0].0.extract_if(.., |key, _| key.space().is_internal()).collect();
-        index.shards.push(Shard(pages));
+        let pages =
+            index.shards[0].keys.extract_if(.., |key, _| key.space().is_internal()).collect();
+        index.shards.push(MemoryShard::of(pages));
         assert_eq!(index.search("*", "").unwrap().content(1), expected);
     };
     store.run("HSET first t 1");
@@ -153,37 +155,54 @@ fn each_step_reads_a_bounded_part_and_each_key_once() {
     let document = format!(r#"{{"t":"x","pad":"{}"}}"#, "x".repeat(200_000));
     let mut index = Index::of_documents("SCHEMA $.t AS t TAG", &vec![document; 26]);
     let matches = |index: &Index, query: &str| {
-        let steps = index.scan(&[query.to_owned().into()], crate::Output::Statistics).unwrap();
+        let steps = index.scan(&[query.to_owned().into()], crate::Output::Counts).unwrap();
         Vec::from_iter(steps.iter().map(|step| step.matches))
     };
-    assert_eq!(matches(&index, "*"), [6, 6, 6, 6, 2]);
-    assert_eq!(matches(&index, &"@t:{x} ".repeat(100))[..26], [1; 26]);
+    assert_eq!(matches(&index, "*"), [4, 4, 4, 4, 4, 4, 2]);
     index.definition = words("ON JSON PREFIX 4 z c cc a SCHEMA $.t AS t TAG");
     assert_eq!(index.ranked("*", "NOCONTENT"), "a c z");
 }
 
 #[test]
-fn document_beyond_a_limit_fails_the_search() {
+fn key_that_cannot_be_read_is_rejected_and_the_others_are_found() {
     let mut store = MemoryStore::new(CallLimits::default());
-    for field in 0..9 {
-        store.run_words(&[
-            "HSET".into(),
-            "k".into(),
-            field.to_string().into(),
-            vec![0; 1 << 20].into(),
-        ]);
+    store.run("HSET a t red");
+    let set = |store: &mut MemoryStore, field: u8| {
+        store.run_words(&["HSET".into(), "k".into(), vec![field].into(), vec![0; 1 << 20].into()]);
+    };
+    set(&mut store, 0);
+    let mut lacking = index_of(&store);
+    lacking.shards[0].keys.retain(|key, _| !key.space().is_internal());
+    (1..9).for_each(|field| set(&mut store, field));
+    let nested = format!("{}{}", "[".repeat(120), "]".repeat(120));
+    for (index, cause) in [
+        (lacking, "k: the hash is damaged, because it has lost a page"),
+        (index_of(&store), "k: the hash exceeds the limit of 8388608 bytes"),
+        (
+            Index::of_documents("SCHEMA $..*..*..*..*..x AS t TAG", &["{}", &nested]),
+            "b: the work for its fields exceeds the limit of 5000000 steps",
+        ),
+    ] {
+        assert_eq!(index.search_in(&index.shards, &words("'*'")).unwrap().keys(), "a");
+        assert_eq!(index.rejections(), (1, cause.to_owned()));
     }
-    let error = index_of(&store).search("*", "").unwrap_err();
-    assert!(error.contains("the hash k") && error.contains("limit of 8388608 bytes"), "{error}");
+}
 
+#[test]
+fn content_beyond_its_limit_fails_the_search() {
     let index = Index::of_documents("SCHEMA $.t TAG", &[format!("\"{}\"", "x".repeat(1 << 20))]);
     let copies = String::from_iter((0..17).map(|number| format!(" $ AS c{number}")));
     let error = index.search("*", &format!("RETURN 51{copies}")).unwrap_err();
     assert!(error.contains("the content of a exceeds the limit"), "{error}");
+}
 
-    let nested = format!("{}{}", "[".repeat(120), "]".repeat(120));
-    let index = Index::of_documents("SCHEMA $..*..*..*..*..* AS t TAG", &[nested]);
-    assert!(
-        index.search("*", "").unwrap_err().contains("for a exceeds the limit of 5000000 steps")
-    );
+#[test]
+fn step_of_the_indexer_ends_after_one_laborious_document() {
+    let nested = format!("{}1{}", r#"{"a":"#.repeat(60), "}".repeat(60));
+    let index = Index::of_documents("SCHEMA $..*..*..*..*..tag AS t TAG", &vec![nested; 20]);
+    let mut shard = index.shards[0].clone();
+    shard.add_index(&index.definition);
+    assert!(shard.step(crate::Work::All));
+    // The backfill has a second share.
+    assert_eq!(shard.index.unwrap().state.progress.counts.entries(), 2);
 }

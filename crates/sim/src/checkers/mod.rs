@@ -114,7 +114,13 @@ pub fn planted(fault: PlantedFault) -> (Family, &'static str) {
             (Family::Calls, calls::ONE_WRITER)
         }
         EvictionFromWrongDatabase | EvictionIgnoresVersion => (Family::Evictions, calls::EVICTIONS),
-        RewriteNotMarked | StaleTermsKept => (Family::Searches, index_rows::PROPERTY),
+        RewriteNotMarked
+        | OldEntryKept
+        | DeadlineNotIndexed
+        | MergeForgetsDeletes
+        | MarkedKeysNotHidden
+        | ExpiredEntriesNotHidden
+        | ForeignSlotsNotHidden => (Family::Searches, index_rows::PROPERTY),
         SearchInOneRound | SearchComparesResults | SearchChecksOnlyNewValues => {
             (Family::Searches, calls::SEARCHES)
         }

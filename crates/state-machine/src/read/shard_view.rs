@@ -13,7 +13,7 @@ use flotilla_protocol::watch::{Listed, Position};
 use flotilla_storage::store::layout::{self, GENERATION_PREFIX_BYTES, RowKind, RowPrefix};
 use flotilla_storage::store::{RowVisitor, StateStore, StoreError, StoreView};
 use flotilla_types::index::Indexes;
-use flotilla_types::{Key, KeyRange, ReplicaKey, Slots, Stored, Timestamp, ValueType};
+use flotilla_types::{Key, KeyRange, ReplicaKey, Slots, Stored, Timestamp, ValueType, Version};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -78,9 +78,14 @@ impl ShardView {
         &self.indexes
     }
 
-    /// Whether the shard may have keys of other slots.
-    pub fn has_foreign_rows(&self) -> bool {
-        self.has_foreign_rows
+    /// It hides the keys that have expired by this time.
+    pub fn clock(&self) -> Timestamp {
+        self.clock
+    }
+
+    /// The slots that it shows, if the shard may have keys of others.
+    pub fn own_slots(&self) -> Option<Slots> {
+        self.has_foreign_rows.then_some(self.slots)
     }
 
     pub fn index_row(&self, number: u32, name: &[u8]) -> Result<Option<Bytes>, StoreError> {
@@ -112,13 +117,23 @@ impl ShardView {
     }
 
     pub fn get(&self, key: &Key) -> Result<Option<Stored>, StoreError> {
+        self.key_row(key)?.map_or(Ok(None), |row| self.stored(&row))
+    }
+
+    /// It reads no chunk of the value.
+    pub fn version(&self, key: &Key) -> Result<Option<Version>, StoreError> {
+        let head = self.key_row(key)?.map(|row| row.head);
+        Ok(head.filter(|head| !head.is_expired(self.clock)).map(|head| head.version))
+    }
+
+    fn key_row(&self, key: &Key) -> Result<Option<Row>, StoreError> {
         if !self.slots.has_key(key) {
             return Ok(None);
         }
         let row_key = self.row_prefix.key_row(key.space(), key.as_bytes());
         let Some(row) = self.view.0.get(&row_key)? else { return Ok(None) };
         let (head, inline) = decode_head(&row_key[GENERATION_PREFIX_BYTES..], row)?;
-        self.stored(&Row { key: key.clone(), head, inline })
+        Ok(Some(Row { key: key.clone(), head, inline }))
     }
 
     /// Adds the first values of this type in the ranges to `found`. It stops after passing

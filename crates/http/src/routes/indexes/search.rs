@@ -10,8 +10,8 @@ use bytes::Bytes;
 use flotilla_api::http::{JsonBody, Query, write_bytes_field, write_json_string};
 use flotilla_api::{ErrorCode, Problem};
 use flotilla_protocol::status::IndexStatus;
-use flotilla_search::{Content, Field, Kind, Schema, Search};
-use flotilla_searcher::{Access, Results};
+use flotilla_search::{Content, Field, Kind, Schema};
+use flotilla_searcher::{Access, Results, Versions};
 use flotilla_types::ValueType;
 use serde::Deserialize;
 use serde_json::json;
@@ -59,9 +59,11 @@ async fn search(
     let indexes = Indexes::of(request)?;
     let (index, mut memory) = indexes.load(name, Access::Search).await?;
     let words = parameters.words(&index.schema, request.time_left()?)?;
-    let search = Search::parse(&index.schema, &words).map_err(|error| problem(error.into()))?;
+    let searcher = indexes.searcher()?;
+    let search = searcher.parse(&index, &words).map_err(problem)?;
     memory.grow(search.memory_bytes).map_err(problem_of)?;
-    let results = indexes.searcher()?.search(&index, &words, &search).await.map_err(problem)?;
+    let results =
+        searcher.search(&index, &words, &search, Versions::Needed).await.map_err(problem)?;
     json_response(request, parameters.encode(results, &index.schema))
 }
 
@@ -132,7 +134,7 @@ impl Parameters {
         }
         let timeout_ms = timeout.as_millis().max(1).to_string();
         let mut options = vec!["LIMIT".into(), offset.to_string(), limit.to_string()];
-        options.extend(["TIMEOUT".to_owned(), timeout_ms]);
+        options.extend(["TIMEOUT".to_owned(), timeout_ms, "DIALECT".to_owned(), "2".to_owned()]);
         if let Some((field, order)) = self.order() {
             if self.vector.is_some() && offset > 0 {
                 // Each page would sort another set of neighbors.

@@ -18,16 +18,17 @@ const WAIT_REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// The status shows a wait for this long, so that one late report does not hide it.
 const WAIT_SHOWN_FOR: Duration = WAIT_REPORT_INTERVAL.saturating_mul(3);
 
-/// An estimate of the bytes in rows that the indexer will soon delete.
+/// An estimate of the bytes in rows that the indexer and its merges will delete.
 fn stale_bytes(index: &ShardIndex) -> u64 {
-    let IndexCounts { listed, rejected, unlisted, bytes } = index.state.progress.counts;
+    let counts @ IndexCounts { stale_bytes, bytes, .. } = index.state.progress.counts;
     if index.is_dropped() {
         return bytes;
     }
-    // On a low disk, deleted keys lose their rows while their marks stay.
+    // On a low disk, deleted keys lose their entries while their marks stay.
     let unseen_marks = index.state.marked.keys.saturating_sub(index.state.progress.removals_done);
-    let mean = bytes.div_ceil((listed + rejected + unlisted).max(1));
-    mean.saturating_mul(index.lag().removals.min(unseen_marks)).min(bytes)
+    let mean = bytes.saturating_sub(stale_bytes).div_ceil(counts.entries().max(1));
+    let removals = index.lag().removals.min(unseen_marks);
+    mean.saturating_mul(removals).saturating_add(stale_bytes).min(bytes)
 }
 
 impl Replica {

@@ -35,7 +35,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Each has about a megabyte of changes in memory.
+/// Each has up to a few megabytes of changes in memory.
 const STEPS_MAX: usize = 4;
 const STEP_TIME_MAX: Duration = Duration::from_secs(10);
 /// With a lower lag, a shard waits for the next tick, so that more writes share a step.
@@ -56,6 +56,8 @@ struct Step {
     group: GroupId,
     work: Work,
     until: Instant,
+    /// Whether an index had marks, a backfill or a drop when the step began.
+    had_work: bool,
     /// The lag that its entry removes.
     lag_cost: u64,
 }
@@ -63,8 +65,31 @@ struct Step {
 /// A step that waits for [`Indexing::end_step`].
 pub(super) struct EndedStep {
     group: GroupId,
-    /// `None` if the step has failed, or found nothing to do.
-    applied: Option<Step>,
+    end: End,
+}
+
+enum End {
+    Applied(Step),
+    NothingToDo { had_work: bool },
+    Failed,
+}
+
+/// The steps that begin now.
+#[derive(Clone, Copy)]
+enum Urgency {
+    Any,
+    /// Those that should not wait for the next tick.
+    High,
+}
+
+impl Urgency {
+    fn includes(self, index: &ShardIndex, may_need_merge: bool) -> bool {
+        match self {
+            Urgency::Any => index.has_work() || may_need_merge,
+            Urgency::High if index.is_dropped() => false,
+            Urgency::High => !index.is_complete() || index.lag().cost() > URGENT_LAG_COST,
+        }
+    }
 }
 
 fn task(number: u64) -> ReplyTo {
@@ -165,17 +190,17 @@ impl Indexing {
         let now = cx.now.instant;
         let late: Vec<_> = self.steps.extract_if(.., |_, step| step.until <= now).collect();
         for (_, step) in late {
-            let ended = EndedStep { group: step.group, applied: None };
+            let ended = EndedStep { group: step.group, end: End::Failed };
             self.end_step(ended, replicas, scans, store, cx, turn);
         }
         self.reviews.advance(self.is_active, replicas, cx, turn);
-        self.begin_steps(ShardIndex::has_work, replicas, store, cx, turn);
+        self.begin_steps(Urgency::Any, replicas, store, cx, turn);
     }
 
     /// The shards that have waited longest come first.
     fn begin_steps(
         &mut self,
-        is_due: impl Fn(&ShardIndex) -> bool,
+        urgency: Urgency,
         replicas: &mut Replicas,
         store: &StoreState,
         cx: &Context,
@@ -186,7 +211,10 @@ impl Indexing {
         let is_stopped = store.is_stuck(cx) || disk.is_log_full() || disk.is_reserve_spent();
         let mut due = Vec::new();
         for (&group, replica) in replicas.iter_mut() {
-            let has_work = replica.has_index_work(&is_due) && !self.is_running(group);
+            // The state of an index does not show whether its segments need a merge.
+            let is_unsettled = replica.leader.as_ref().is_some_and(|own| !own.indexer.is_settled);
+            let has_work = replica.has_index_work(|index| urgency.includes(index, is_unsettled))
+                && !self.is_running(group);
             let may_index = !is_stopped && replica.may_index(cx);
             let Some(leader) = replica.leader.as_mut().filter(|_| has_work) else { continue };
             if !may_index {
@@ -205,7 +233,8 @@ impl Indexing {
             };
             let number = turn.next_number();
             let until = now + STEP_TIME_MAX;
-            self.steps.insert(number, Step { group, work, until, lag_cost: 0 });
+            let had_work = replica.has_index_work(ShardIndex::has_work);
+            self.steps.insert(number, Step { group, work, until, had_work, lag_cost: 0 });
             turn.effects.store.push(StoreJob::ViewShard {
                 to: task(number),
                 replica: replica.key(),
@@ -217,7 +246,7 @@ impl Indexing {
 
     pub(super) fn handle_view(&self, number: u64, view: ShardView, cx: &Context, turn: &mut Turn) {
         if let Some(&Step { work, .. }) = self.steps.get(&number) {
-            let job = IndexJob { to: task(number), view, work, fault: cx.config.fault };
+            let job = IndexJob { to: task(number), view, work, tuning: cx.config.index_tuning() };
             turn.effects.scans.push(RangeJob::Index(Box::new(job)));
         }
     }
@@ -251,8 +280,11 @@ impl Indexing {
                 self.steps.insert(number, Step { lag_cost, ..step });
                 None
             }
-            (Reply::Absent, _) => Some(EndedStep { group, applied: Some(step) }),
-            _ => Some(EndedStep { group, applied: None }),
+            (Reply::Shard(ShardReply::IndexUpdates(_)), Some(_)) => {
+                Some(EndedStep { group, end: End::NothingToDo { had_work: step.had_work } })
+            }
+            (Reply::Absent, _) => Some(EndedStep { group, end: End::Applied(step) }),
+            _ => Some(EndedStep { group, end: End::Failed }),
         }
     }
 
@@ -266,25 +298,25 @@ impl Indexing {
         cx: &Context,
         turn: &mut Turn,
     ) {
-        let EndedStep { group, applied } = ended;
+        let EndedStep { group, end } = ended;
         let now = cx.now.instant;
         let Some(replica) = replicas.get_mut(&group) else { return };
         let indexes = replica.indexes().clone();
         let Some(leader) = &mut replica.leader else { return };
-        match applied {
-            Some(Step { work: Work::All, lag_cost: removed, .. }) => {
+        leader.indexer.is_settled = matches!(end, End::NothingToDo { .. });
+        match end {
+            End::Applied(Step { work: Work::All, lag_cost: removed, .. }) => {
                 leader.indexer.note_progress(removed, &indexes, now)
             }
-            Some(_) => leader.indexer.note_partial_progress(now),
-            None => leader.indexer.note_stalled(now),
+            End::Applied(_) => leader.indexer.note_partial_progress(now),
+            // It has only looked for a merge.
+            End::NothingToDo { had_work: false } => {}
+            End::NothingToDo { .. } | End::Failed => leader.indexer.note_stalled(now),
         }
         if replica.waiting.lock_waiters() > 0 {
             replica.wake(Wake::Credit, scans, cx, turn);
             replicas.mark_dirty(group);
         }
-        let is_urgent = |one: &ShardIndex| {
-            !one.is_dropped() && (!one.is_complete() || one.lag().cost() > URGENT_LAG_COST)
-        };
-        self.begin_steps(is_urgent, replicas, store, cx, turn);
+        self.begin_steps(Urgency::High, replicas, store, cx, turn);
     }
 }

@@ -19,6 +19,8 @@ const OPENING_PATIENCE: Duration = Duration::from_secs(5);
 pub(crate) struct Indexer {
     /// Whether a review has given the shard all its indexes.
     pub(super) review: Review,
+    /// Whether its last step has found nothing to do, not even a merge.
+    pub(super) is_settled: bool,
     next_at: Instant,
     lag_max: Option<u64>,
     /// As of the last step.

@@ -32,7 +32,7 @@ impl Replica {
             |count| if own_keys == all_keys { count } else { portion(count, own_keys, all_keys) };
         let progress = &index.state.progress;
         IndexUsage {
-            documents: own(progress.counts.listed + progress.counts.unlisted),
+            documents: own(progress.counts.listed),
             rejected: own(progress.counts.rejected),
             bytes: own(progress.counts.bytes),
             lag: index.lag().keys,

@@ -56,7 +56,7 @@ impl Serving<'_> {
                 }
                 let job = searches.views.get(*view).and_then(|view| {
                     let changes = changes_after(view.position(), scope, self.history)?;
-                    Some(SearchJob::new(&waiter, view, task, changes, cx.config.fault))
+                    Some(SearchJob::new(&waiter, view, task, changes, cx.config.index_tuning()))
                 });
                 match job {
                     Some(job) => turn.effects.scans.push(RangeJob::Search(job)),

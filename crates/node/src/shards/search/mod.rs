@@ -86,7 +86,8 @@ pub(super) fn begin_read(
             let Some(view) = searches.views.get(*view) else {
                 return Next::Reply(SearchReply::InDoubt);
             };
-            let job = SearchJob::new(waiter, view, task, Changes::default(), cx.config.fault);
+            let job =
+                SearchJob::new(waiter, view, task, Changes::default(), cx.config.index_tuning());
             turn.effects.scans.push(RangeJob::Search(job));
             Next::OnThread
         }

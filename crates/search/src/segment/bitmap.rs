@@ -1,0 +1,159 @@
+//! Some ids of one segment, in at most 8 KiB.
+
+/// Invariant: no bit from `len` on is set.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Bitmap {
+    words: Vec<u64>,
+    len: usize,
+}
+
+/// Finds the position of an id among those of a bitmap.
+pub(crate) struct Ranks<'a> {
+    words: &'a [u64],
+    before: Vec<u32>,
+}
+
+impl Bitmap {
+    pub(crate) fn none(len: usize) -> Bitmap {
+        Bitmap { words: vec![0; len.div_ceil(64)], len }
+    }
+
+    pub(crate) fn all(len: usize) -> Bitmap {
+        let mut all = Bitmap { words: vec![u64::MAX; len.div_ceil(64)], len };
+        all.keep_below(len);
+        all
+    }
+
+    pub(crate) fn of(len: usize, ids: impl IntoIterator<Item = usize>) -> Bitmap {
+        let mut bitmap = Bitmap::none(len);
+        for id in ids {
+            bitmap.insert(id);
+        }
+        bitmap
+    }
+
+    /// An empty one for the same segment.
+    pub(crate) fn cleared(&self) -> Bitmap {
+        Bitmap::none(self.len)
+    }
+
+    /// `None` if the bytes do not fit a segment of this length.
+    pub(crate) fn decode(len: usize, bytes: &[u8]) -> Option<Bitmap> {
+        let (words, []) = bytes.as_chunks() else { return None };
+        let words = Vec::from_iter(words.iter().map(|word| u64::from_le_bytes(*word)));
+        let has_surplus = !len.is_multiple_of(64) && words.last()? >> (len % 64) != 0;
+        (words.len() == len.div_ceil(64) && !has_surplus).then_some(Bitmap { words, len })
+    }
+
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        self.words.iter().flat_map(|word| word.to_le_bytes()).collect()
+    }
+
+    #[inline]
+    pub(crate) fn contains(&self, id: usize) -> bool {
+        self.words[id / 64] >> (id % 64) & 1 == 1
+    }
+
+    #[inline]
+    pub(crate) fn insert(&mut self, id: usize) {
+        assert!(id < self.len, "the id is in the segment");
+        self.words[id / 64] |= 1 << (id % 64);
+    }
+
+    pub(crate) fn count(&self) -> usize {
+        self.words.iter().map(|word| word.count_ones() as usize).sum()
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.words.iter().all(|word| *word == 0)
+    }
+
+    pub(crate) fn add(&mut self, other: &Bitmap) {
+        self.combine(other, |own, other| own | other);
+    }
+
+    pub(crate) fn keep(&mut self, other: &Bitmap) {
+        self.combine(other, |own, other| own & other);
+    }
+
+    pub(crate) fn remove(&mut self, other: &Bitmap) {
+        self.combine(other, |own, other| own & !other);
+    }
+
+    pub(crate) fn keep_below(&mut self, end: usize) {
+        if let Some((partial, later)) = self.words_from(end).split_first_mut() {
+            *partial &= (1 << (end % 64)) - 1;
+            later.fill(0);
+        }
+    }
+
+    pub(crate) fn keep_from(&mut self, start: usize) {
+        let whole_words = self.words.len().min(start / 64);
+        self.words[..whole_words].fill(0);
+        if let Some(partial) = self.words.get_mut(start / 64) {
+            *partial &= u64::MAX << (start % 64);
+        }
+    }
+
+    /// In ascending order.
+    pub(crate) fn ids(&self) -> impl Iterator<Item = usize> {
+        let (mut next_word, mut bits) = (0, 0u64);
+        std::iter::from_fn(move || {
+            while bits == 0 {
+                bits = *self.words.get(next_word)?;
+                next_word += 1;
+            }
+            let id = 64 * (next_word - 1) + bits.trailing_zeros() as usize;
+            bits &= bits - 1;
+            Some(id)
+        })
+    }
+
+    pub(crate) fn ranks(&self) -> Ranks<'_> {
+        let running =
+            |sum: &mut u32, word: &u64| Some(std::mem::replace(sum, *sum + word.count_ones()));
+        Ranks { words: &self.words, before: self.words.iter().scan(0, running).collect() }
+    }
+
+    fn words_from(&mut self, id: usize) -> &mut [u64] {
+        self.words.get_mut(id / 64..).unwrap_or_default()
+    }
+
+    fn combine(&mut self, other: &Bitmap, combine: impl Fn(u64, u64) -> u64) {
+        assert_eq!(self.len, other.len, "both belong to one segment");
+        for (own, other) in self.words.iter_mut().zip(&other.words) {
+            *own = combine(*own, *other);
+        }
+    }
+}
+
+impl Ranks<'_> {
+    /// `None` if the bitmap lacks it.
+    #[inline]
+    pub(crate) fn of(&self, id: usize) -> Option<usize> {
+        let (word, bit) = (self.words[id / 64], 1 << (id % 64));
+        let rank = || (self.before[id / 64] + (word & (bit - 1)).count_ones()) as usize;
+        (word & bit != 0).then(rank)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cuts_and_ranks_agree_with_lists_at_the_ends_of_words() {
+        for len in [0, 1, 63, 64, 65, 128, 130] {
+            for cut in 0..len + 70 {
+                let (mut below, mut from) = (Bitmap::all(len), Bitmap::all(len));
+                below.keep_below(cut);
+                from.keep_from(cut);
+                assert!(below.ids().eq(0..cut.min(len)) && from.ids().eq(cut..len));
+                let ranks = from.ranks();
+                assert!((0..len).all(|id| ranks.of(id) == id.checked_sub(cut)));
+                assert_eq!(Bitmap::decode(len, &from.encode()), Some(from));
+            }
+            assert_eq!(Bitmap::decode(len, &Bitmap::all(len + 1).encode()), None);
+        }
+    }
+}

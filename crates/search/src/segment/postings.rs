@@ -1,0 +1,109 @@
+//! The ids that have one term, and how often each has it.
+//!
+//! A list begins with twice the length of its ids, plus one if they are a bitmap. Otherwise each
+//! is the number of ids that it skips. The counts follow, unless all are 1.
+
+use super::{Bitmap, varint};
+
+/// With more than this share of all ids, a bitmap is shorter than gaps.
+const BITMAP_DIVISOR: usize = 8;
+
+#[derive(Clone, Copy)]
+pub(crate) struct Posting<'a> {
+    pub(crate) id: usize,
+    pub(crate) count: usize,
+    /// Only a word has them: for each count, one more than the distance from the last position.
+    pub(crate) positions: &'a [u8],
+}
+
+/// The postings must be in the order of their ids. The segment has `len` ids.
+pub(crate) fn encode(postings: &[Posting], len: usize, out: &mut Vec<u8>) {
+    let start = out.len();
+    let is_bitmap = postings.len() > (len / BITMAP_DIVISOR).max(8);
+    if is_bitmap {
+        out.extend(Bitmap::of(len, postings.iter().map(|posting| posting.id)).encode());
+    } else {
+        let mut next = 0;
+        for posting in postings {
+            varint::push(out, posting.id - next);
+            next = posting.id + 1;
+        }
+    }
+    let id_bytes = out.len() - start;
+    varint::push(out, 2 * id_bytes + usize::from(is_bitmap));
+    out[start..].rotate_left(id_bytes);
+    if postings.iter().any(|posting| posting.count > 1) {
+        for posting in postings {
+            varint::push(out, posting.count);
+        }
+    }
+}
+
+/// Visits each id with its count. `None` if the list is invalid, or if `visit` returns that.
+#[inline]
+pub(crate) fn for_each(
+    mut list: &[u8],
+    len: usize,
+    mut visit: impl FnMut(usize, usize) -> Option<()>,
+) -> Option<()> {
+    let head = varint::take(&mut list)?;
+    let (mut ids, mut counts) = list.split_at_checked(head / 2)?;
+    let has_counts = !counts.is_empty();
+    let mut visit = |id| visit(id, if has_counts { varint::take(&mut counts)? } else { 1 });
+    if head % 2 == 1 {
+        return Bitmap::decode(len, ids)?.ids().try_for_each(visit);
+    }
+    let mut next = 0;
+    while !ids.is_empty() {
+        let id = Some(next + varint::take(&mut ids)?).filter(|id| *id < len)?;
+        visit(id)?;
+        next = id + 1;
+    }
+    Some(())
+}
+
+/// Like [`for_each`], with the positions of the same term.
+pub(crate) fn for_each_posting<'a>(
+    list: &[u8],
+    mut all_positions: &'a [u8],
+    len: usize,
+    mut visit: impl FnMut(Posting<'a>),
+) -> Option<()> {
+    let has_positions = !all_positions.is_empty();
+    for_each(list, len, |id, count| {
+        let positions =
+            if has_positions { varint::take_many(&mut all_positions, count)? } else { &[] };
+        visit(Posting { id, count, positions });
+        Some(())
+    })
+}
+
+/// `None` if the list is invalid.
+#[inline]
+pub(crate) fn add_ids(list: &[u8], len: usize, ids: &mut Bitmap) -> Option<()> {
+    let mut rest = list;
+    let head = varint::take(&mut rest)?;
+    let encoded = rest.get(..head / 2)?;
+    if head % 2 == 1 {
+        ids.add(&Bitmap::decode(len, encoded)?);
+        return Some(());
+    }
+    let without_counts = &list[..list.len() - rest.len() + encoded.len()];
+    for_each(without_counts, len, |id, _| {
+        ids.insert(id);
+        Some(())
+    })
+}
+
+impl Posting<'_> {
+    /// In ascending order.
+    pub(crate) fn positions(&self) -> impl Iterator<Item = u32> {
+        let mut rest = self.positions;
+        let mut position = 0u32;
+        std::iter::from_fn(move || {
+            let distance = (varint::take(&mut rest)? as u32).saturating_sub(1);
+            position = position.saturating_add(distance);
+            Some(position)
+        })
+    }
+}
