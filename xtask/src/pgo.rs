@@ -76,7 +76,7 @@ fn find_profdata() -> Result<Option<PathBuf>> {
 
 fn train(binary: &Path, directory: &Path, scheme: &str, load: &[&str]) -> Result<()> {
     let mut demo = Command::new(binary)
-        .args(["demo", "--dir", "data"])
+        .args(["demo", "--shards=6", "--resp-cluster", "--dir", "data"])
         .current_dir(directory)
         .stdout(Stdio::piped())
         .spawn()?;

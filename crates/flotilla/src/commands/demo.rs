@@ -43,6 +43,9 @@ pub(crate) struct DemoArgs {
     /// Shards of a new cluster, and its minimum [default: 1].
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=i64::from(SLOT_COUNT)))]
     shards: Option<u32>,
+    /// Whether Redis clients may use CLUSTER [default: false in a new cluster].
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    resp_cluster: Option<bool>,
     /// Keep the data in this directory. By default, it is removed when the cluster stops.
     #[arg(long)]
     dir: Option<PathBuf>,
@@ -100,6 +103,7 @@ impl DemoArgs {
         if let Some(shards) = self.shards {
             flags.extend(["--shards".to_owned(), shards.to_string()]);
         }
+        flags.extend(self.resp_cluster.map(|is_on| format!("--resp-cluster={is_on}")));
         let mut demo = tokio::select! {
             demo = Demo::start(usize::from(self.nodes), &dir, &flags) => match demo {
                 Ok(demo) => demo,

@@ -3,7 +3,7 @@
 use super::{binary, block_on, flotilla, run, wait_for};
 use flotilla_client::{Client, Method, Request};
 use flotilla_load::process_cpu::{listening_processes, processor_times};
-use flotilla_local_cluster::spawn_bound;
+use flotilla_local_cluster::{free_addresses, spawn_bound};
 use serde_json::{Value, json};
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
@@ -13,13 +13,20 @@ use std::time::Duration;
 struct Demo {
     process: Child,
     urls: Vec<String>,
+    _dir: tempfile::TempDir,
 }
 
 impl Demo {
     fn start(nodes: usize) -> Demo {
+        // With the addresses in this file, the demo opens no default port.
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let addresses = free_addresses(2 * nodes, None).expect("free ports");
+        let pairs = json!(Vec::from_iter(addresses.chunks(2)));
+        std::fs::write(dir.path().join("addresses.json"), pairs.to_string()).expect("written");
         let mut command = Command::new(binary());
         command
-            .args(["demo", "--shards=6", "--nodes", &nodes.to_string()])
+            .args(["demo", "--shards=6", "--resp-cluster", "--nodes", &nodes.to_string(), "--dir"])
+            .arg(dir.path())
             .stdin(Stdio::null())
             .stdout(Stdio::piped());
         let mut process = spawn_bound(&mut command).expect("the binary runs");
@@ -31,7 +38,7 @@ impl Demo {
             .take(nodes)
             .collect();
         assert_eq!(urls.len(), nodes, "the demo ended: {:?}", process.wait());
-        Demo { process, urls }
+        Demo { process, urls, _dir: dir }
     }
 
     /// Sends SIGTERM and waits for the end of the process.
