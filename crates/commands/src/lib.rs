@@ -8,6 +8,7 @@
 //! | Module | Content |
 //! |---|---|
 //! | `table`, `invocation`, `arguments`, `parsed`, `plan` | finds and parses commands |
+//! | `acl` | the rules of users, as Redis spells them |
 //! | `plain` | the gets and sets that need no parser |
 //! | `families` | the commands |
 //! | `collections`, `tree` | how collections are stored: their items; heads and pages |
@@ -21,6 +22,7 @@
 //! | `transfer` | collections as items, for HTTP, exports and imports |
 //! | `memory_store`, `testing` | runs calls without a node, for tests |
 
+pub mod acl;
 mod arguments;
 mod blocking;
 pub mod collections;
@@ -51,7 +53,7 @@ pub use context::{Context, Row, Stop, damage_text};
 pub use error_kind::ErrorKind;
 pub use events::{Event, EventRecord};
 pub use families::operator::{
-    ClientAction, ClientFilter, ClientQuery, ClientType, OperatorCommand,
+    AclCommand, ClientAction, ClientFilter, ClientQuery, ClientType, OperatorCommand,
 };
 pub use families::pubsub::{Message, PubSubCommand, SubscriptionKind};
 pub use families::script::{Scripts, functions};

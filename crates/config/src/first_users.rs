@@ -75,11 +75,10 @@ fn add(
         .map_err(|_| "expected a name of 1 to 63 letters, digits, '-', '_' or '.'")?;
     let token = Token::parse(token).ok().filter(|token| !token.is_for_join());
     let token = TokenHash(token.ok_or(TOKEN_FORM)?.sha256());
-    if users.contains_key(name) || users.values().any(|user| user.token == token) {
+    if users.contains_key(name) || users.values().any(|user| user.token == Some(token)) {
         return Err("an earlier entry has the same name or token");
     }
-    let user = User { rights, token, previous_tokens: Vec::new(), has_certificate: false };
-    users.insert(name.to_owned(), user);
+    users.insert(name.to_owned(), User::with_token(rights, token));
     Ok(())
 }
 

@@ -190,6 +190,10 @@ pub enum ControlCommand {
     SkipToFormat {
         level: u32,
     },
+    /// Like `SetUser`, for all of them or none. Needs `Feature::UserRules`.
+    SetUsers {
+        users: Vec<(String, Option<User>)>,
+    },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -339,8 +339,9 @@ impl ControlState {
                 self.apply_counted_join(*node, profile, *replaces, *token, &mut rows)
             }
             ControlCommand::SetUser { name, user } => {
-                self.apply_set_user(name, user.as_ref(), &mut rows)
+                self.apply_set_users(&[(name.clone(), user.clone())], &mut rows)
             }
+            ControlCommand::SetUsers { users } => self.apply_set_users(users, &mut rows),
         };
         let answer = result.unwrap_or_else(ControlAnswer::Refused);
         if !rows.is_empty() {

@@ -4,25 +4,14 @@ use crate::command::{ControlAnswer, Refusal};
 use crate::row::RowKey;
 use crate::state::ControlState;
 use borsh::{BorshDeserialize, BorshSerialize};
-use flotilla_protocol::access::{Authority, Rights, TokenHash};
+use flotilla_protocol::access::{Authority, TokenHash};
 use flotilla_protocol::request::JoinRequest;
+pub use flotilla_protocol::user::User;
 use flotilla_types::Timestamp;
 
 const USERS_MAX: usize = 1_000;
 /// A new token replaces the oldest one.
 const JOIN_TOKENS_MAX: usize = 100;
-
-#[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub struct User {
-    pub rights: Rights,
-    /// Or the hash of the public key in its certificate.
-    pub token: TokenHash,
-    /// After a rotation, the earlier tokens are valid until these times. If the response to a
-    /// rotation is lost, the next one must not end the token that is in use.
-    pub previous_tokens: Vec<(TokenHash, Timestamp)>,
-    /// Whether one of its tokens belongs to a certificate.
-    pub has_certificate: bool,
-}
 
 /// Admits new nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
@@ -30,18 +19,6 @@ pub struct JoinToken {
     pub hash: TokenHash,
     /// `None`: never.
     pub expires_at: Option<Timestamp>,
-}
-
-impl User {
-    /// `now` is 0 while the time is not known.
-    pub fn accepts(&self, token: TokenHash, now: Timestamp) -> bool {
-        let is_valid = |until: Timestamp| now != Timestamp(0) && now < until;
-        self.token == token
-            || self
-                .previous_tokens
-                .iter()
-                .any(|(previous, until)| *previous == token && is_valid(*until))
-    }
 }
 
 impl ControlState {
@@ -102,22 +79,26 @@ impl ControlState {
         ControlAnswer::Accepted
     }
 
-    pub(super) fn apply_set_user(
+    /// Changes all users or none. `None` deletes one.
+    pub(super) fn apply_set_users(
         &mut self,
-        name: &str,
-        user: Option<&User>,
+        changes: &[(String, Option<User>)],
         rows: &mut Vec<RowKey>,
     ) -> Result<ControlAnswer, Refusal> {
-        if self.users.get(name) == user {
+        let mut users = self.users.clone();
+        for (name, user) in changes {
+            match user {
+                Some(user) => users.insert(name.clone(), user.clone()),
+                None => users.remove(name),
+            };
+        }
+        if users == self.users {
             return Ok(ControlAnswer::Unchanged);
         }
-        match user {
-            Some(_) if self.users.len() >= USERS_MAX && !self.users.contains_key(name) => {
-                return Err(Refusal::TooManyUsers);
-            }
-            Some(user) => self.users.insert(name.to_owned(), user.clone()),
-            None => self.users.remove(name),
-        };
+        if users.len() > USERS_MAX {
+            return Err(Refusal::TooManyUsers);
+        }
+        self.users = users;
         rows.push(RowKey::Users);
         Ok(ControlAnswer::Accepted)
     }
@@ -182,19 +163,5 @@ mod tests {
         );
         assert!(!may_join(1, "k1", Some(hash), 10), "anyone can know the public key of a member");
         assert!(!may_join(2, "k2", Some(hash), 0), "the time is not known");
-    }
-
-    #[test]
-    fn previous_token_is_valid_until_its_time() {
-        let [new, old, other] = [1, 2, 3].map(|byte| TokenHash([byte; 32]));
-        let user = User {
-            rights: Rights::default(),
-            token: new,
-            previous_tokens: vec![(old, Timestamp(10))],
-            has_certificate: false,
-        };
-        let accepted = |token, now| user.accepts(token, Timestamp(now));
-        assert!(accepted(new, 99) && accepted(old, 9) && !accepted(old, 10) && !accepted(other, 5));
-        assert!(accepted(new, 0) && !accepted(old, 0), "the time is not known");
     }
 }

@@ -5,7 +5,7 @@
 //! of writes makes this likely, but correctness does not depend on it.
 //!
 //! The last block of a single backup is empty. So even the smallest one has a block with an id,
-//! which shows its cluster and has the limits of the databases.
+//! which shows its cluster and has the limits of the databases and the users.
 //!
 //! A continuous backup does not end there, and finds another point after each interval.
 
@@ -56,6 +56,7 @@ pub struct Backup {
     interval: Option<Duration>,
     /// Set when only the last block of a single backup is left.
     end: Option<End>,
+    read_users: Option<Box<dyn Fn() -> Vec<u8>>>,
 }
 
 /// The content of [`Sequel::id`].
@@ -65,6 +66,8 @@ struct Id {
     /// Only in the last id of a single backup. Readers of files do not look into ids, so the
     /// releases that do not know this part can still restore such a backup.
     limits: Option<Limits>,
+    /// The rest of the same id, as in an archive. Empty if the backup has none.
+    users: Vec<u8>,
 }
 
 /// With this and the reader's id, another node can continue the backup.
@@ -88,14 +91,18 @@ impl Id {
         let (progress, reader) = BorshDeserialize::deserialize(&mut bytes).ok()?;
         let limits = match bytes {
             [] => None,
-            [LIMITS_FORMAT, rest @ ..] => Some(borsh::from_slice::<Limits>(rest).ok()?),
+            [LIMITS_FORMAT, rest @ ..] => {
+                bytes = rest;
+                Some(Limits::deserialize(&mut bytes).ok()?)
+            }
             _ => return None,
         };
         let is_valid = |(database, limit): (&Space, &Limit)| {
             !database.is_internal()
                 && (Limit::BYTES_MIN..=Limit::BYTES_MAX).contains(&limit.bytes_max)
         };
-        limits.iter().flatten().all(is_valid).then_some(Id { progress, reader, limits })
+        let users = bytes.to_vec();
+        limits.iter().flatten().all(is_valid).then_some(Id { progress, reader, limits, users })
     }
 }
 
@@ -111,6 +118,18 @@ impl Block {
     /// The limits of the databases, if this block has them. The last ones in a backup count.
     pub fn limits(&self) -> Option<Limits> {
         Id::decode(self.sequel.id()?)?.limits
+    }
+
+    /// The users as JSON, if this block has them.
+    pub fn users(&self) -> Option<Vec<u8>> {
+        Some(Id::decode(self.sequel.id()?)?.users).filter(|users| !users.is_empty())
+    }
+
+    /// The id with which a node continues after this block. It omits the users, which may not fit
+    /// into a header.
+    pub fn resume_id(&self) -> Option<&[u8]> {
+        let id = self.sequel.id()?;
+        Some(&id[..id.len() - self.users().map_or(0, |users| users.len())])
     }
 }
 
@@ -171,6 +190,7 @@ impl Backup {
             next_try: Instant::ZERO,
             interval: None,
             end: None,
+            read_users: None,
         })
     }
 
@@ -194,6 +214,12 @@ impl Backup {
         backup.interval = Some(interval);
         backup.seek_next_point();
         Ok(backup)
+    }
+
+    /// A single backup ends with the result of `read`.
+    #[must_use]
+    pub fn with_users(self, read: impl Fn() -> Vec<u8> + 'static) -> Backup {
+        Backup { read_users: Some(Box::new(read)), ..self }
     }
 
     fn seek_next_point(&mut self) {
@@ -272,7 +298,7 @@ impl Backup {
             None => Sequel::More { id, keys: self.keys().databases },
             Some(end) if self.interval.is_none() => {
                 self.end = Some(end);
-                self.add_limits(&mut id);
+                self.add_settings(&mut id);
                 Sequel::More { id, keys: self.keys().databases }
             }
             Some(end) => {
@@ -297,13 +323,14 @@ impl Backup {
         }
     }
 
-    fn add_limits(&self, id: &mut Vec<u8>) {
+    fn add_settings(&self, id: &mut Vec<u8>) {
         let node = &self.reader.node;
         // A node of an earlier release could not continue from such an id.
         if node.allows(Feature::BackupLimits) {
             let limit = |database| Some((database, node.limit_of(database)?));
             let limits: Limits = Space::databases().filter_map(limit).collect();
             (LIMITS_FORMAT, limits).serialize(id).expect("a buffer in memory accepts all bytes");
+            id.extend(self.read_users.iter().flat_map(|read| read()));
         }
     }
 

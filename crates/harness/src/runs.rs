@@ -20,8 +20,8 @@ use crate::scenario::limits::{
 };
 use crate::scenario::{
     apps, bulk, cold, compare_etcd, compare_redis, compare_types, costs, dashboard, idle,
-    large_set, many_keys, mass_expiry, pairs, pressure, redis_pressure, scan, search, size, starts,
-    watchers,
+    large_set, logins, many_keys, mass_expiry, pairs, pressure, redis_pressure, scan, search, size,
+    starts, watchers,
 };
 use anyhow::bail;
 use clap::Parser;
@@ -256,6 +256,12 @@ pub const RUNS: &[Run] = &[
         about: "hostile, idle and deaf Redis clients",
         options: "--clients 10000",
         kind: Custom(|context, report| Box::pin(redis_pressure::run(context, report))),
+    },
+    Run {
+        name: "logins",
+        about: "logins with a password and with a token, also beside clients that guess",
+        options: "--clients 200 --rounds 5 --duration 2s",
+        kind: Custom(|context, report| Box::pin(logins::run(context, report))),
     },
     Run {
         name: "compare-redis",

@@ -1,11 +1,13 @@
 //! Authenticates a request, and checks the rights of its caller.
 //!
 //! Credentials are a token in the header `Authorization`: `Bearer TOKEN`, or `Basic` with any user
-//! name and the token as password. Without the header, the client's certificate counts.
+//! name and the token as password. `Basic` also takes the name and the password of a user. Without
+//! the header, the client's certificate counts.
 
 use crate::HttpServer;
 use crate::backend::Backend;
 use crate::connections::ConnectionState;
+use crate::equivalents::check_equivalents;
 use crate::route::Route;
 use crate::routes::parse_filter;
 use base64::Engine;
@@ -13,9 +15,11 @@ use base64::prelude::BASE64_STANDARD;
 use flotilla_api::http::{Query, ScanParameters, decode_key, parse_range};
 use flotilla_api::{ErrorCode, FOREIGN_DATABASE, Problem, Token};
 use flotilla_listener::access::{Identity, LOCAL_USER, USERS_UNKNOWN, identify, identify_user};
+use flotilla_listener::passwords::PasswordLogin;
 use flotilla_listener::trust::Trust;
 use flotilla_protocol::access::{KeyAccess, Rights, TokenHash};
 use flotilla_types::{KeyRange, NodeId};
+use futures_util::future::LocalBoxFuture;
 use hyper::header::{AUTHORIZATION, HeaderMap, HeaderValue};
 use std::net::IpAddr;
 use std::rc::Rc;
@@ -24,6 +28,7 @@ use std::time::{Duration, Instant};
 /// A connection remembers the rights of its last credentials until the epoch changes, or for this
 /// time, because tokens expire.
 const REMEMBERED_TIME: Duration = Duration::from_secs(1);
+const WRONG_PASSWORD: &str = "wrong name or password, or the user is off";
 
 /// The sender of a request.
 #[derive(Debug)]
@@ -121,14 +126,39 @@ pub(super) fn authenticate(
     Ok(Some(caller))
 }
 
+/// The slow part of a login with a password. Call it if [`authenticate`] has failed, and then call
+/// that again.
+pub(super) fn check_password<'a>(
+    server: &'a HttpServer,
+    connection: &ConnectionState,
+    headers: &HeaderMap,
+) -> Option<LocalBoxFuture<'a, Result<(), Problem>>> {
+    let (name, secret) = parse_credentials(headers.get(AUTHORIZATION)?.as_bytes())?;
+    let login = password_login(server, &name?, &secret, connection.address)?;
+    Some(Box::pin(async move {
+        let checked = server.options.passwords.check(&login).await;
+        checked.map_err(|error| Problem::new(ErrorCode::Overloaded, error.to_string()))
+    }))
+}
+
+fn password_login(
+    server: &HttpServer,
+    name: &str,
+    secret: &str,
+    client: IpAddr,
+) -> Option<PasswordLogin> {
+    let name = (!name.is_empty()).then_some(name.as_bytes());
+    PasswordLogin::new(name, secret.as_bytes(), client, &*server.backend)
+}
+
 fn caller_of_certificate(server: &HttpServer, key: TokenHash) -> Result<Caller, Problem> {
     if let Some(id) = server.backend.member_of(key) {
         let user = Some((format!("(node {id})"), key));
         return Ok(Caller { rights: Rights::default(), user, kind: CallerKind::Member(id) });
     }
     let identity = identify_user(key, &*server.backend);
-    let unknown =
-        "no user has this client certificate: create one with `flotilla user create --cert`";
+    let unknown = "no user has this client certificate, or it is not valid now: create one \
+                   with `flotilla user create --cert`";
     caller_of(identity, key, unknown)
 }
 
@@ -137,10 +167,22 @@ fn caller_of_header(
     header: Option<&HeaderValue>,
     client: IpAddr,
 ) -> Result<Caller, Problem> {
-    let Some(text) = header.and_then(|header| parse_credentials(header.as_bytes())) else {
+    let Some((name, secret)) = header.and_then(|header| parse_credentials(header.as_bytes()))
+    else {
         return Err(unauthorized("invalid Authorization header: expected Bearer TOKEN"));
     };
-    let token = TokenHash(Token::parse(text.trim()).map_err(unauthorized)?.sha256());
+    let login = name.as_ref().and_then(|name| password_login(server, name, &secret, client));
+    if let Some(token) = login.as_ref().and_then(|login| server.options.passwords.token_of(login)) {
+        return caller_of(identify_user(token, &*server.backend), token, WRONG_PASSWORD);
+    }
+    let token = match Token::parse(secret.trim()) {
+        Ok(token) => TokenHash(token.sha256()),
+        Err(_) if login.is_some() => return Err(unauthorized(WRONG_PASSWORD)),
+        Err(_) if name.is_some() && server.backend.may_lack_users() => {
+            return Err(Problem::new(ErrorCode::NotReady, USERS_UNKNOWN));
+        }
+        Err(reason) => return Err(unauthorized(reason)),
+    };
     if server.options.secret_token == Some(token) {
         let user = Some(("(cluster secret)".to_owned(), token));
         return Ok(Caller { rights: Rights::default(), user, kind: CallerKind::Joiner });
@@ -170,17 +212,18 @@ fn unauthorized(detail: &str) -> Problem {
     Problem::new(ErrorCode::Unauthorized, detail)
 }
 
-fn parse_credentials(header: &[u8]) -> Option<String> {
+/// The name, which only `Basic` has, and the secret.
+fn parse_credentials(header: &[u8]) -> Option<(Option<String>, String)> {
     let (scheme, value) = std::str::from_utf8(header).ok()?.split_once(' ')?;
     if scheme.eq_ignore_ascii_case("bearer") {
-        return Some(value.to_owned());
+        return Some((None, value.to_owned()));
     }
     if !scheme.eq_ignore_ascii_case("basic") {
         return None;
     }
     let decoded = String::from_utf8(BASE64_STANDARD.decode(value.trim()).ok()?).ok()?;
-    let (_user, password) = decoded.split_once(':')?;
-    Some(password.to_owned())
+    let (name, password) = decoded.split_once(':')?;
+    Some((Some(name.to_owned()), password.to_owned()))
 }
 
 /// Checks whether the caller may use the route. Batches and transactions check their own
@@ -210,7 +253,11 @@ pub(super) fn check_access(
     if let Some(rights) = rights.filter(|rights| rights.is_confined()) {
         check_database(route, query, rights)?;
     }
-    // Each new route needs a decision, so there is no default.
+    if let Some(rights) = rights.filter(|rights| rights.has_rules()) {
+        check_equivalents(route, rights)?;
+    }
+    // Each new route needs a decision, so there is no default. One for users also needs its
+    // `equivalents`.
     match route {
         Route::Livez | Route::Readyz | Route::Authority | Route::OpenApi | Route::Dashboard(_) => {
             Ok(())
@@ -284,6 +331,8 @@ pub(super) fn check_access(
         | Route::UserUpdate(_)
         | Route::DatabaseSet(_)
         | Route::UserRotate(_)
+        | Route::UserPasswords(_)
+        | Route::UserImport
         | Route::UserDelete(_) => require(&|_| false),
     }
 }
@@ -323,7 +372,7 @@ mod tests {
     fn token_is_accepted_as_bearer_or_password() {
         let basic = format!("Basic {}", BASE64_STANDARD.encode("shop:ft_x"));
         for header in ["Bearer ft_x", "bearer ft_x", &basic] {
-            assert_eq!(parse_credentials(header.as_bytes()).as_deref(), Some("ft_x"), "{header}");
+            assert_eq!(parse_credentials(header.as_bytes()).unwrap().1, "ft_x", "{header}");
         }
         for header in ["ft_x", "Digest ft_x", "Basic ft_x", "Basic !", ""] {
             assert_eq!(parse_credentials(header.as_bytes()), None, "{header}");

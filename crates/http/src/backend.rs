@@ -5,7 +5,6 @@
 
 use bytes::Bytes;
 use flotilla_api::{Problem, Token};
-use flotilla_control::User;
 use flotilla_gateway::Gateway;
 use flotilla_listener::access::Users;
 use flotilla_protocol::access::{Authority, TokenHash};
@@ -14,7 +13,6 @@ use flotilla_protocol::request::{Failure, JoinRequest};
 use flotilla_protocol::status::{Figures, IndexReport, Location};
 use flotilla_types::{DatabaseSet, Key, NodeId};
 use futures_util::future::LocalBoxFuture;
-use std::collections::BTreeMap;
 use std::io;
 use std::rc::Rc;
 
@@ -25,9 +23,6 @@ pub trait Backend: Users + 'static {
 
     /// The way for all requests. The node must have started.
     fn gateway(&self) -> Rc<dyn Gateway>;
-
-    /// Changes whenever users, tokens or members may have changed.
-    fn epoch(&self) -> u64;
 
     /// Whether a rotation has replaced the token. It may still work.
     fn is_old_token(&self, _token: TokenHash) -> bool {
@@ -65,9 +60,6 @@ pub trait Backend: Users + 'static {
     /// # Errors
     /// If there are no random numbers.
     fn new_authority(&self) -> Result<Authority, String>;
-
-    /// The users by name.
-    fn users(&self) -> BTreeMap<String, User>;
 
     /// Those of the databases that have keys or a limit.
     fn databases(&self, visible: DatabaseSet) -> Vec<DatabaseStatus>;

@@ -9,6 +9,7 @@ use crate::read_buffer::{BUFFER_BYTES_MAX, HEAD_BYTES_MAX};
 use crate::response::raw_problem;
 use crate::stream::HttpStream;
 use flotilla_api::{ErrorCode, Problem};
+use flotilla_listener::access::token_of_certificate;
 use flotilla_network::tls::Socket;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -55,7 +56,7 @@ pub(super) async fn serve_connection(
         )
         .await;
     }
-    state.client_key.set(socket.client_key());
+    state.client_key.set(token_of_certificate(&socket, &*server.backend));
     let mut stream = HttpStream::new(socket, &server, state.clone());
     let Some(Some(received)) =
         until_closed(&state, serve_plain_requests(&server, &state, &mut stream)).await

@@ -1,5 +1,6 @@
 //! Handles one request: from its head to the response.
 
+use crate::access::check_password;
 use crate::connections::{ConnectionState, Phase};
 use crate::request::{HttpRequest, is_write, may_start_later};
 use crate::request_body::RequestBody;
@@ -52,7 +53,14 @@ pub(super) async fn respond(
     connection.head_began_ms.set(None);
     connection.phase.set(Phase::Node);
     let route = Route::of(&parts.method, path);
-    let request = HttpRequest::new(server, connection, parts, route, began);
+    let mut request = HttpRequest::new(server, connection, parts, route, began);
+    if let Err(Problem { code: ErrorCode::Unauthorized, .. }) = &request
+        && let Some(check) = check_password(server, connection, &parts.headers)
+    {
+        let checked = check.await;
+        request = checked
+            .and_then(|()| HttpRequest::new(server, connection, parts, route, Instant::now()));
+    }
     // The time of a blocking get says nothing about the speed of reads.
     let waits = request.as_ref().is_ok_and(|request| request.query.value("wait").is_some());
     let is_allowed = request.is_ok();

@@ -13,6 +13,7 @@ mod access;
 mod backend;
 mod connection;
 mod connections;
+mod equivalents;
 mod handler;
 mod host;
 mod metrics;

@@ -22,6 +22,7 @@ use std::cell::OnceCell;
 use std::collections::BTreeMap;
 use std::io;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 const AUTHORITY_POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -53,6 +54,14 @@ impl Users for NodeBackend {
         self.node.get()?.user_of(token)
     }
 
+    fn epoch(&self) -> u64 {
+        self.node.get().map_or(0, |node| node.epoch())
+    }
+
+    fn users(&self) -> Arc<BTreeMap<String, User>> {
+        self.node.get().map(|node| node.users()).unwrap_or_default()
+    }
+
     fn may_lack_users(&self) -> bool {
         self.node.get().is_none_or(|node| node.may_lack_users())
     }
@@ -73,10 +82,6 @@ impl Backend for NodeBackend {
 
     fn gateway(&self) -> Rc<dyn Gateway> {
         self.node().clone()
-    }
-
-    fn epoch(&self) -> u64 {
-        self.node.get().map_or(0, |node| node.epoch())
     }
 
     fn is_old_token(&self, token: TokenHash) -> bool {
@@ -132,10 +137,6 @@ impl Backend for NodeBackend {
     fn new_authority(&self) -> Result<Authority, String> {
         tls::new_authority(self.node().read_control(|control| control.cluster))
             .map_err(|error| error.to_string())
-    }
-
-    fn users(&self) -> BTreeMap<String, User> {
-        self.node().read_control(|control| control.users.clone())
     }
 
     fn databases(&self, visible: DatabaseSet) -> Vec<DatabaseStatus> {

@@ -103,6 +103,10 @@ pub(super) enum Route<'a> {
     UserUpdate(&'a str),
     /// `POST /v1/users/{name}/rotate`
     UserRotate(&'a str),
+    /// `POST /v1/users/{name}/passwords`
+    UserPasswords(&'a str),
+    /// `POST /v1/acl`
+    UserImport,
     /// `DELETE /v1/users/{name}`
     UserDelete(&'a str),
     /// `GET /v1/locate/{key}`
@@ -251,6 +255,7 @@ impl<'a> Route<'a> {
             "/v1/kv" => (Route::Scan, read, "GET, HEAD, DELETE"),
             "/v1/users" if read => (Route::Users, true, ""),
             "/v1/users" => (Route::UserCreate, method == Method::POST, "GET, HEAD, POST"),
+            "/v1/acl" => (Route::UserImport, method == Method::POST, "POST"),
             "/v1/batch" => (Route::Batch, method == Method::POST, "POST"),
             "/v1/txn" => (Route::Transaction, method == Method::POST, "POST"),
             "/v1/restore" if read => (Route::RestoreProgress, true, ""),
@@ -303,6 +308,7 @@ impl<'a> Route<'a> {
             (DATABASES, "") => Some((Route::DatabaseSet(name), "PUT")),
             (USERS, "/rights") => Some((Route::UserUpdate(name), "POST")),
             (USERS, "/rotate") => Some((Route::UserRotate(name), "POST")),
+            (USERS, "/passwords") => Some((Route::UserPasswords(name), "POST")),
             (SHARDS, "/leader") => Some((Route::ShardLeader(name), "POST")),
             (SHARDS, "/split") => Some((Route::ShardSplit(name), "POST")),
             (SHARDS, "/merge") => Some((Route::ShardMerge(name), "POST")),
@@ -376,6 +382,8 @@ impl<'a> Route<'a> {
             | Route::Users
             | Route::UserCreate
             | Route::UserRotate(_)
+            | Route::UserPasswords(_)
+            | Route::UserImport
             | Route::UserUpdate(_)
             | Route::DatabaseSet(_)
             | Route::UserDelete(_) => RouteKind::Admin,
@@ -444,7 +452,8 @@ impl<'a> Route<'a> {
             Route::AuthorityRotate => Some(&["timeout", "finish"]),
             Route::Upgrade => Some(&["timeout", "hold"]),
             Route::Cluster => Some(&["timeout", "consistency"]),
-            Route::UserRotate(_) => Some(&["timeout", "now"]),
+            Route::UserRotate(_) | Route::UserPasswords(_) => Some(&["timeout", "now"]),
+            Route::UserImport => Some(&["timeout", "replace"]),
             Route::JoinTokenCreate => Some(&["timeout", "expires", "rotate", "nodes"]),
             Route::KvDelete(_) | Route::Locate(_) => Some(&["timeout", "db"]),
             Route::Databases | Route::UserUpdate(_) | Route::Join => Some(&["timeout"]),

@@ -7,6 +7,7 @@ use crate::route::{Route, RouteKind};
 use crate::stream::HttpStream;
 use bytes::BytesMut;
 use flotilla_api::{ErrorCode, Problem};
+use flotilla_listener::access::token_of_certificate;
 use flotilla_listener::trust::Trust;
 use flotilla_network::tls::Socket;
 use hyper::Uri;
@@ -43,7 +44,7 @@ async fn answer(
         Ok(Ok(received)) if is_for_operators(&received) && !lacks_tls => {
             let registration = server.connections.register(from, trust, None);
             let state = &registration.state;
-            state.client_key.set(socket.client_key());
+            state.client_key.set(token_of_certificate(&socket, &*server.backend));
             let mut stream = HttpStream::new(socket, &server, state.clone());
             stream.put_back(received.freeze());
             serve_with_hyper(&server, state, stream, Reuse::Never).await;

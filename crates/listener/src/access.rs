@@ -2,9 +2,13 @@
 
 use crate::options::ListenerOptions;
 use flotilla_host::route::is_local;
+use flotilla_network::tls::{Socket, hash_of_issuer};
 use flotilla_protocol::access::{Rights, TokenHash};
+use flotilla_protocol::user::User;
 use flotilla_runtime::handle::NodeHandle;
+use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// How long a join token works by default.
@@ -24,6 +28,12 @@ pub trait Users {
 
     /// Whether unknown credentials may be valid.
     fn may_lack_users(&self) -> bool;
+
+    /// Changes whenever users, tokens or members may have changed.
+    fn epoch(&self) -> u64;
+
+    /// The users by name.
+    fn users(&self) -> Arc<BTreeMap<String, User>>;
 }
 
 /// The owner of a token, or of the key in a client certificate.
@@ -79,6 +89,18 @@ pub fn identify_user(token: TokenHash, users: &dyn Users) -> Identity {
     }
 }
 
+/// The token that a client has proven with its certificate: the hash of its key, or that of the
+/// issuer of its user.
+pub fn token_of_certificate(socket: &Socket, users: &dyn Users) -> Option<TokenHash> {
+    let key = socket.client_key()?;
+    if users.user_of(key).is_some() {
+        return Some(key);
+    }
+    let users = users.users();
+    let issuers = users.values().filter_map(|user| user.issuer.as_ref());
+    Some(socket.find_issuer(issuers).map_or(key, hash_of_issuer))
+}
+
 impl Users for NodeHandle {
     fn user_of(&self, token: TokenHash) -> Option<(String, Rights)> {
         NodeHandle::user_of(self, token)
@@ -86,5 +108,13 @@ impl Users for NodeHandle {
 
     fn may_lack_users(&self) -> bool {
         NodeHandle::may_lack_users(self)
+    }
+
+    fn epoch(&self) -> u64 {
+        NodeHandle::epoch(self)
+    }
+
+    fn users(&self) -> Arc<BTreeMap<String, User>> {
+        NodeHandle::users(self)
     }
 }

@@ -7,6 +7,8 @@
 //! | `serve` | runs, sweeps and drains the connections of one thread |
 //! | `options` | limits and timeouts |
 //! | `access`, `audit` | the user of a token, the audit log |
+//! | `passwords` | hashes passwords, remembers them, and slows guesses down |
+//! | `user_editor` | changes the passwords and the rules of users |
 //! | `trust` | which connections need no token |
 //! | `per_thread`, `redis_metrics` | metrics that each thread counts separately |
 //! | `counts` | the keys and Redis clients of the whole cluster |
@@ -23,6 +25,7 @@ pub mod clients;
 pub mod counts;
 pub mod old_tokens;
 pub mod options;
+pub mod passwords;
 pub mod per_thread;
 mod read_ahead;
 mod receive_buffer;
@@ -31,6 +34,7 @@ pub mod serve;
 mod socket_options;
 mod tcp_times;
 pub mod trust;
+pub mod user_editor;
 
 pub use access::Users;
 pub use options::ListenerOptions;

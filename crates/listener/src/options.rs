@@ -3,6 +3,7 @@
 use crate::access::LocalToken;
 use crate::audit::AuditLog;
 use crate::old_tokens::OldTokenUses;
+use crate::passwords::PasswordChecker;
 use crate::per_thread::PerThread;
 use crate::redis_metrics::RedisMetrics;
 use flotilla_config::FirstUsers;
@@ -43,6 +44,7 @@ pub struct ListenerOptions {
     pub audit: Option<AuditLog>,
     pub redis_metrics: Arc<PerThread<RedisMetrics>>,
     pub old_tokens: Arc<OldTokenUses>,
+    pub passwords: Arc<PasswordChecker>,
     pub scripts: Scripts,
     /// Whether Redis clients may use `CLUSTER`.
     pub has_cluster_commands: bool,
@@ -82,6 +84,7 @@ impl Default for ListenerOptions {
             audit: None,
             redis_metrics: Arc::default(),
             old_tokens: Arc::default(),
+            passwords: Arc::default(),
             scripts: Scripts::default(),
             has_cluster_commands: true,
             has_strict_ping: false,

@@ -3,9 +3,10 @@
 use super::access::{Authority, Rights, TokenHash};
 use super::status::{ArchiveRole, ArchiveStatus, PointStatus};
 use crate::databases::Limit;
+use crate::user::UserChange;
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
-use flotilla_types::{EventClasses, ShardId, Space, Timestamp};
+use flotilla_types::{EventClasses, Feature, ShardId, Space, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 use std::num::NonZeroU32;
@@ -143,7 +144,7 @@ pub enum AdminAction {
         /// The database is empty, or the operator accepts that a cache evicts its keys.
         is_cache_allowed: bool,
     },
-    /// Replace the rights of a user, and keep its token.
+    /// Replace the rights of a user. It keeps its credentials, and the rules that `rights` lacks.
     UpdateUser {
         name: String,
         rights: Rights,
@@ -165,6 +166,24 @@ pub enum AdminAction {
         revokes_earlier: bool,
         nodes: NonZeroU32,
     },
+    /// Make all changes or none. `NameTaken` if a user is not as its change expects.
+    ChangeUsers {
+        changes: Vec<UserChange>,
+    },
+}
+
+impl AdminAction {
+    /// The feature that it needs, if the previous release could not read it.
+    pub fn feature(&self) -> Option<Feature> {
+        match self {
+            AdminAction::CreateCountedJoinToken { .. } => Some(Feature::CountedJoinTokens),
+            AdminAction::ChangeUsers { .. } => Some(Feature::UserRules),
+            AdminAction::CreateUser { rights, .. } | AdminAction::UpdateUser { rights, .. } => {
+                rights.has_rules().then_some(Feature::UserRules)
+            }
+            _ => None,
+        }
+    }
 }
 
 /// The progress of a change of the number of replicas.

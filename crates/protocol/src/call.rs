@@ -88,6 +88,8 @@ pub enum Topic {
     Flush,
     /// The keys with the most load in the shards that the node leads.
     HotKeys,
+    /// The epoch of the node's control state. Needs `Feature::UserRules`.
+    Epoch,
 }
 
 /// Has each member of the cluster once.

@@ -8,7 +8,7 @@
 //! | [`age`], [`home`] | the order of reservations; where the calls on busy keys meet |
 //! | [`terms`] | what a sender asks for, apart from the operation |
 //! | [`recipient`] | whether the client of a request is still there |
-//! | [`admin`], [`access`] | requests of operators, and rights of users |
+//! | [`admin`], [`access`], [`user`] | requests of operators; secrets; users |
 //! | [`message`], [`report`], [`copies`] | messages between nodes |
 //! | [`keyspace`], [`ownership`], [`migration`] | slots, and how their keys move |
 //! | [`counts`], [`deadlines`] | numbers of keys |
@@ -47,5 +47,6 @@ pub mod status;
 pub mod step_size;
 pub mod terms;
 pub mod transaction;
+pub mod user;
 pub mod verdict;
 pub mod watch;

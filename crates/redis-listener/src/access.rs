@@ -1,4 +1,4 @@
-//! The user of a connection. The password of `AUTH` is a token.
+//! The user of a connection. The password of `AUTH` is a token, or one that a user has chosen.
 
 use crate::activity::Activity;
 use crate::operator::client_id;
@@ -10,9 +10,11 @@ use flotilla_config::Scripts;
 use flotilla_listener::access::{Identity, LOCAL_USER, REFUSALS_MAX, USERS_UNKNOWN, identify};
 use flotilla_listener::audit::AuditLine;
 use flotilla_listener::clients::Client;
+use flotilla_listener::passwords::PasswordLogin;
 use flotilla_listener::trust::Trust;
 use flotilla_protocol::access::{Rights, TokenHash};
 use flotilla_redis::{DEFAULT_USER, NO_PLACE, User};
+use futures_util::future::LocalBoxFuture;
 use std::cell::Cell;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -34,6 +36,8 @@ pub(super) struct Access<'a> {
     refusals: u32,
     has_lacked_credentials: Cell<bool>,
     has_old_token: bool,
+    /// It began when the user `default` needed no password. As in Redis, it stays that user.
+    was_trusted: bool,
     is_turned_away: bool,
 }
 
@@ -58,6 +62,7 @@ impl<'a> Access<'a> {
             refusals: 0,
             has_lacked_credentials: Cell::new(false),
             has_old_token: false,
+            was_trusted: false,
             is_turned_away: false,
         }
     }
@@ -76,6 +81,9 @@ impl<'a> Access<'a> {
         let token = self.token.or(self.client_key);
         self.activity.note_token(token);
         self.identity = self.identify(token);
+        if token.is_none() {
+            self.keep_trust();
+        }
         self.has_old_token = token.is_some_and(|token| self.server.node.is_old_token(token));
         match name_of(&self.identity) {
             Some(_) => self.client.mark_authenticated(),
@@ -83,7 +91,19 @@ impl<'a> Access<'a> {
         }
     }
 
+    fn keep_trust(&mut self) {
+        if name_of(&self.identity).is_some() {
+            self.was_trusted = true;
+        } else if self.was_trusted
+            && let Some(user) = self.server.node.users().get(DEFAULT_USER)
+        {
+            let rights = user.rights.clone();
+            self.identity = Identity::User { name: DEFAULT_USER.to_owned(), rights };
+        }
+    }
+
     fn set_token(&mut self, token: Option<TokenHash>) {
+        self.was_trusted = false;
         self.token = token;
         self.checked = None;
         self.refresh();
@@ -92,9 +112,20 @@ impl<'a> Access<'a> {
     fn identify(&self, token: Option<TokenHash>) -> Identity {
         match token {
             Some(token) => identify(token, self.address, &self.server.options, &self.server.node),
-            None if self.client.trust() != Trust::Full => Identity::Unknown,
+            None if self.client.trust() != Trust::Full || self.is_default_closed() => {
+                Identity::Unknown
+            }
             None => Identity::User { name: DEFAULT_USER.to_owned(), rights: Rights::ADMIN },
         }
+    }
+
+    /// Whether an administrator has done what makes Redis ask for a password.
+    fn is_default_closed(&self) -> bool {
+        self.server.node.users().get(DEFAULT_USER).is_some_and(|user| user.is_extended())
+    }
+
+    fn password_login(&self, Credentials { user, token }: &Credentials) -> Option<PasswordLogin> {
+        PasswordLogin::new(user.as_deref(), token, self.address, &self.server.node)
     }
 
     /// The end of a refusal, if other clients need no token.
@@ -136,10 +167,30 @@ impl User for Access<'_> {
         name_of(&self.identity)
     }
 
-    fn log_in(&mut self, Credentials { user, token }: &Credentials) -> Result<(), Value> {
-        let token = Token::parse(&String::from_utf8_lossy(token))
-            .ok()
-            .map(|token| TokenHash(token.sha256()));
+    fn check_password(
+        &self,
+        credentials: &Credentials,
+    ) -> Option<LocalBoxFuture<'_, Result<(), Value>>> {
+        let token = parse_token(credentials);
+        let is_for_default = credentials.user.as_ref().is_none_or(|user| user == DEFAULT_USER);
+        if (token.is_some() || is_for_default) && name_of(&self.identify(token)).is_some() {
+            return None;
+        }
+        let login = self.password_login(credentials)?;
+        Some(Box::pin(async move {
+            let checked = self.server.options.passwords.check(&login).await;
+            checked.map_err(|error| self.refuse("auth", 401, &format!("TRYAGAIN {error}")))
+        }))
+    }
+
+    fn log_in(
+        &mut self,
+        credentials @ Credentials { user, .. }: &Credentials,
+    ) -> Result<(), Value> {
+        let passwords = &self.server.options.passwords;
+        let password =
+            self.password_login(credentials).and_then(|login| passwords.token_of(&login));
+        let token = password.or_else(|| parse_token(credentials));
         let identity = self.identify(token);
         // Without required credentials, the default user accepts any password, as in Redis.
         match (name_of(&identity), user) {
@@ -154,6 +205,7 @@ impl User for Access<'_> {
                 Ok(())
             }
             _ if matches!(identity, Identity::Unverified) => Err(users_unknown()),
+            _ if token.is_none() && self.server.node.may_lack_users() => Err(users_unknown()),
             _ => {
                 self.refusals += 1;
                 let mut error =
@@ -187,6 +239,8 @@ impl User for Access<'_> {
                 let mut error = "NOAUTH Authentication required.".to_owned();
                 if self.token.is_some() {
                     error += " The token of this connection was replaced or revoked.";
+                } else if self.client_key.is_some() {
+                    error += " No user has this client certificate, or it is not valid now.";
                 } else {
                     error += &self.way_in();
                 }
@@ -240,6 +294,11 @@ impl User for Access<'_> {
             if matches!(status, 401 | 403) { audit.add_refusal(line) } else { audit.add(line) }
         }
     }
+}
+
+pub(super) fn parse_token(credentials: &Credentials) -> Option<TokenHash> {
+    let token = Token::parse(str::from_utf8(&credentials.token).ok()?).ok()?;
+    Some(TokenHash(token.sha256()))
 }
 
 fn users_unknown() -> Value {

@@ -8,6 +8,7 @@ use crate::operator::{Addresses, Observer, client_id};
 use crate::transport::SocketTransport;
 use flotilla_api::redis::Value;
 use flotilla_listener::ListenerOptions;
+use flotilla_listener::access::token_of_certificate;
 use flotilla_listener::client_socket::ClientSocket;
 use flotilla_listener::clients::Client;
 use flotilla_network::tls::Socket;
@@ -52,7 +53,8 @@ pub(super) async fn serve(
         listed.details().is_reader = is_reader;
     }
     let buffers = listed.buffers();
-    let user = Access::new(server, client, activity, addresses.client.ip(), socket.client_key());
+    let client_key = token_of_certificate(&socket, &server.node);
+    let user = Access::new(server, client, activity, addresses.client.ip(), client_key);
     let tools = Box::new(Observer::new(server, listed));
     let mut connection = Connection::new(&server.service, Box::new(user), tools);
     let socket = ClientSocket::new(socket, server.node.admission(), &server.options.memory);

@@ -21,6 +21,7 @@ mod server;
 pub mod source;
 pub mod spool;
 mod statistics;
+mod users;
 
 pub use address::Address;
 pub use changes::Changes;

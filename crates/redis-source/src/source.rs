@@ -5,7 +5,7 @@ use crate::connection::{Connection, Unavailable};
 use crate::reader::Reader;
 use crate::release::Product;
 use crate::server::Server;
-use crate::{Address, Mode, SentinelOptions};
+use crate::{Address, Mode, SentinelOptions, users};
 use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
 use flotilla_api::redis::Value;
@@ -93,6 +93,12 @@ impl Source {
             warn(warning);
         }
         source.check_roles().await?;
+        if let Some(server) = source.servers.values().next()
+            && !source.is_flotilla()
+            && let Some(advice) = users::advice(&server.address).await
+        {
+            warn(advice);
+        }
         Ok(source)
     }
 

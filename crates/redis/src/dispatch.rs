@@ -83,7 +83,9 @@ impl Session<'_> {
         let Some(rights) = self.user.rights() else { return false };
         let access = if plain.put.is_some() { KeyAccess::Write } else { KeyAccess::Read };
         self.relief = Relief::of_user(rights);
-        rights.databases.contains(self.database) && rights.allows_name(access, key)
+        rights.databases.contains(self.database)
+            && rights.allows_name(access, key)
+            && plain.command.is_allowed_by(rights)
     }
 
     /// Counts an [allowed](Session::allows_plain) command. False if its connection has no place.
@@ -294,6 +296,12 @@ impl Session<'_> {
                         | ConnectionCommand::Auth(_)
                         | ConnectionCommand::Client(_)
                 );
+                if let ConnectionCommand::Auth(credentials)
+                | ConnectionCommand::Hello { credentials: Some(credentials), .. } = &call
+                    && let Some(check) = self.user.check_password(credentials)
+                {
+                    check.await?;
+                }
                 let reply = self.change(call);
                 if shows_id_or_user && reply.is_ok() {
                     self.offer_as_redirect_target();

@@ -17,8 +17,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-/// Clients send this name if they have none.
-pub const DEFAULT_USER: &str = "default";
+pub use flotilla_commands::acl::DEFAULT_USER;
 
 /// The error for a connection over the limit. The connection ends with it.
 pub const NO_PLACE: &str = "ERR max number of clients reached";
@@ -110,6 +109,14 @@ pub trait User {
     fn check_scripts(&mut self, command: &str) -> Result<(), Value>;
     /// `status` is the one that the HTTP API would log.
     fn audit_with(&self, command: &str, detail: Option<String>, status: u16);
+
+    /// The slow part of a login with a password, if it has one. [`User::log_in`] follows.
+    fn check_password(
+        &self,
+        _credentials: &Credentials,
+    ) -> Option<LocalBoxFuture<'_, Result<(), Value>>> {
+        None
+    }
 
     fn audit(&self, command: &str, status: u16) {
         self.audit_with(command, None, status);

@@ -29,13 +29,19 @@ pub(crate) struct Subscriptions {
     is_in_series: bool,
 }
 
-/// Channels have the rights of keys. Notifications and lists are filtered instead.
+/// Without prefixes of their own, channels have the rights of keys, and notifications are filtered
+/// instead. Lists are always filtered.
 pub(crate) fn is_allowed(call: &PubSubCommand, rights: &Rights) -> bool {
     let may_read = |channel: &Bytes| rights.allows_channel(KeyAccess::Read, channel);
     let may_match = |pattern: Pattern| rights.allows_names(KeyAccess::Read, &pattern.range());
     match call {
         PubSubCommand::Subscribe(kind, names) => names.iter().all(|name| match kind {
-            _ if is_filtered(*kind, name) => true,
+            // Redis compares a pattern with the user's patterns as text.
+            ByPattern if let Some(prefixes) = &rights.channels => {
+                let start = name.strip_suffix(b"*");
+                prefixes.iter().any(|prefix| prefix.is_empty() || start == Some(prefix))
+            }
+            _ if rights.channels.is_none() && is_filtered(*kind, name) => true,
             ByPattern => Pattern::parse(name).is_ok_and(may_match),
             Channel | ShardChannel => may_read(name),
         }),

@@ -3,6 +3,7 @@
 use crate::{User, pubsub};
 use bytes::Bytes;
 use flotilla_api::redis::Value;
+use flotilla_commands::acl::Denial;
 use flotilla_commands::{
     Command, Flags, KeyspaceCommand, OperatorCommand, Parsed, ScriptCacheCommand,
 };
@@ -20,6 +21,9 @@ impl dyn User + '_ {
         database: Space,
         node: &dyn Gateway,
     ) -> Result<(), Value> {
+        if let Some(Err(denial)) = self.rights().map(|rights| command.check_rules(rights, words)) {
+            return Err(self.refuse(audited, 403, &denial.describe(self.name(), command)));
+        }
         if let Some(rights) = self.rights().filter(|rights| rights.is_confined())
             && let Some(error) = refusal_of_database(rights, command, words, parsed, database, node)
         {
@@ -95,12 +99,7 @@ impl dyn User + '_ {
         if self.rights().is_some_and(|rights| rights.is_admin) {
             return Ok(());
         }
-        let error = format!(
-            "NOPERM User {} has no permissions to run the '{}' command",
-            self.name(),
-            command.name
-        );
-        Err(self.refuse(audited, 403, &error))
+        Err(self.refuse(audited, 403, &Denial::Command.describe(self.name(), command)))
     }
 }
 

@@ -1,17 +1,18 @@
 //! The questions that listeners and start-up may ask the node. The answers come from this node's
 //! own data, as of its last turn.
 //!
-//! `epoch`, `format_level`, `slots`, `user_of` and `cluster_time` use copies. All others wait until
-//! the current turn has ended, so keep them off the path of gets and puts.
+//! `epoch`, `format_level`, `slots`, `user_of`, `users` and `cluster_time` use copies. All others
+//! wait until the current turn has ended, so keep them off the path of gets and puts.
 
 use crate::handle::NodeHandle;
-use flotilla_control::ControlState;
+use flotilla_control::{ControlState, User};
 use flotilla_protocol::access::{Rights, TokenHash};
 use flotilla_protocol::databases::DatabaseStatus;
 use flotilla_protocol::keyspace::SlotMap;
 use flotilla_protocol::request::Failure;
 use flotilla_protocol::status::{ClusterStatus, IndexReport, Location};
 use flotilla_types::{DatabaseSet, Key, NodeId, ShardId, Timestamp};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -51,6 +52,10 @@ impl NodeHandle {
     /// The name and the rights of the user with this token.
     pub fn user_of(&self, token: TokenHash) -> Option<(String, Rights)> {
         self.copy().user_of(token, &self.shared().node, self.clock().instant())
+    }
+
+    pub fn users(&self) -> Arc<BTreeMap<String, User>> {
+        Arc::clone(&self.copy().all_users)
     }
 
     /// Whether a rotation has replaced the token. It may still work.

@@ -22,6 +22,7 @@ impl Answerers {
         let body = match question.topic {
             // Nodes without a Redis listener run calls too.
             Topic::KeyspaceEvents => Some(encode_event_setting(copy.keyspace_events)),
+            Topic::Epoch => Some(Bytes::copy_from_slice(&copy.epoch.to_le_bytes())),
             Topic::HotKeys => Some(KeyLoad::encode_all(&node.lock().hottest_keys())),
             topic => self.lock().get(&topic).map(|answer| answer(question.body)),
         };

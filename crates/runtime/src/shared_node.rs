@@ -3,7 +3,7 @@
 //! Most requests need the epoch or the slots, and must not wait for a turn to end. So each thread
 //! keeps a [`NodeCopy`], and locks the node only when that is out of date.
 
-use flotilla_control::ControlState;
+use flotilla_control::{ControlState, User};
 use flotilla_node::Node;
 use flotilla_protocol::access::{Rights, TokenHash};
 use flotilla_protocol::databases::Limit;
@@ -39,6 +39,7 @@ pub(super) struct NodeCopy {
     pub(super) slots: Arc<SlotMap>,
     /// The hashes of the tokens that a rotation has replaced.
     pub(super) old_tokens: BTreeSet<[u8; 32]>,
+    pub(super) all_users: Arc<BTreeMap<String, User>>,
     /// By the hash of the token. Only valid tokens are added, which limits the size.
     users: BTreeMap<[u8; 32], KnownUser>,
 }
@@ -104,6 +105,7 @@ impl NodeCopy {
         let replaced = node.control().users.values().flat_map(|user| &user.previous_tokens);
         NodeCopy {
             old_tokens: replaced.map(|(hash, _)| hash.0).collect(),
+            all_users: Arc::new(node.control().users.clone()),
             version,
             epoch,
             limits,

@@ -120,6 +120,75 @@ fn user_is_known_by_the_key_of_its_certificate() {
 }
 
 #[test]
+fn user_is_known_by_its_name_in_valid_certificates_of_its_authority() {
+    on_one_thread(async |directory| {
+        let server = start(config(directory.path(), |_| ())).await.expect("a start");
+        let authorities = server.ask_until(200, "GET", "/ca.pem", "").await;
+        let key = || rcgen::KeyPair::generate().expect("a key");
+        let mut params = rcgen::CertificateParams::default();
+        params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+        let company = rcgen::CertifiedIssuer::self_signed(params, key()).expect("a CA");
+        let issue = |name: &str, last_year| {
+            let mut params = rcgen::CertificateParams::new([name.to_owned()]).expect("a name");
+            params.not_after = rcgen::date_time_ymd(last_year, 1, 1);
+            let signing_key = key();
+            let cert = params.signed_by(&signing_key, &company).expect("a certificate");
+            ClientCertificate { cert, signing_key }
+        };
+        let pem = flotilla_network::tls::pem_of(company.der());
+        let user =
+            json!({"name": "a", "certificate_authority": pem, "certificate_name": "billing"});
+        server.ask_until(200, "POST", "/v1/users", &user.to_string()).await;
+        let has_status = async |certificate, status| {
+            let response = get(server.started.http, &authorities, &certificate, "/v1/kv/a").await;
+            response.is_some_and(|response| response.contains(status))
+        };
+        // The server soon asks for certificates. Each of these has a new key.
+        while !has_status(issue("billing", 3000), " 403 ").await {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+        assert!(has_status(issue("billing", 2000), " 401 ").await);
+        assert!(has_status(issue("shop", 3000), " 401 ").await);
+
+        let stored: Value =
+            serde_json::from_str(&server.ask("GET", "/v1/users?hashes=true", "").await.1)
+                .expect("JSON");
+        let renamed = json!({"certificate_authority": pem, "certificate_name": "shop"});
+        server.ask_until(200, "POST", "/v1/users/a/rotate?now=true", &renamed.to_string()).await;
+        assert!(has_status(issue("billing", 3000), " 401 ").await);
+        assert!(has_status(issue("shop", 3000), " 403 ").await);
+        let mut restored = stored[0].clone();
+        restored.as_object_mut().expect("a user").remove("has_certificate");
+        restored["name"] = "b".into();
+        server.ask_until(200, "POST", "/v1/users", &restored.to_string()).await;
+        assert!(has_status(issue("billing", 3000), " 403 ").await);
+        server.stop().await;
+    });
+}
+
+#[test]
+fn passwords_and_rules_need_their_format_level() {
+    on_one_thread(async |directory| {
+        let formats = Formats { min: 6, max: 6 };
+        let earlier = ServerConfig { formats, ..config(directory.path(), |_| ()) };
+        let server = start(earlier).await.expect("a start");
+        server.ask_until(200, "POST", "/v1/users", r#"{"name": "a"}"#).await;
+        for (path, body) in [
+            ("/v1/users", r#"{"name": "b", "password": "secret"}"#),
+            ("/v1/users", r#"{"name": "b", "commands": "+get"}"#),
+            ("/v1/users", r#"{"name": "b", "disabled": true}"#),
+            ("/v1/users/a/rights", r#"{"channels": []}"#),
+            ("/v1/users/a/passwords", r#"{"add": ["secret"]}"#),
+            ("/v1/acl", "user b"),
+        ] {
+            let (_, refusal) = server.ask("POST", path, body).await;
+            assert!(refusal.contains("needs format level 7"), "{body}: {refusal}");
+        }
+        server.stop().await;
+    });
+}
+
+#[test]
 #[ignore = "long"]
 fn certificates_are_renewed_before_they_expire() {
     on_one_thread(async |directory| {

@@ -111,15 +111,7 @@ impl Victim {
             (self.stolen.clone(), TokenHash(Token::parse(listed).expect("a token").sha256()));
         forged.epoch += 500;
         forged.join_tokens = vec![JoinToken { hash, expires_at: None }];
-        forged.users.insert(
-            "thief".to_owned(),
-            User {
-                rights: Rights::ADMIN,
-                token: hash,
-                previous_tokens: Vec::new(),
-                has_certificate: false,
-            },
-        );
+        forged.users.insert("thief".to_owned(), User::with_token(Rights::ADMIN, hash));
         let seed = FakeSeed::start(
             &self.stolen,
             serde_json::from_slice(&join::encode_answer(&forged.encode())).expect("JSON"),

@@ -9,11 +9,13 @@ pub enum Feature {
     SecondVoter,
     /// A join token can admit a limited number of nodes.
     CountedJoinTokens,
+    /// Users can have passwords, a CA, and rules for commands and channels.
+    UserRules,
     /// A batch may have all gets of a long pipeline, which keeps their order.
     OrderedPipelines,
     /// Nodes end the writes of a client that has waited and closed, also without a fault.
     WaitedDepartures,
-    /// The last id of a single backup has the limits of databases.
+    /// The last id of a single backup has the limits of databases, and the users.
     BackupLimits,
     /// A new cluster stores its settings for Redis clients.
     ClientSettings,
@@ -28,6 +30,7 @@ impl Feature {
             Feature::MessageDatabases
             | Feature::SecondVoter
             | Feature::CountedJoinTokens
+            | Feature::UserRules
             | Feature::OrderedPipelines
             | Feature::WaitedDepartures
             | Feature::BackupLimits

@@ -63,7 +63,7 @@ pub use outcome::Outcome;
 pub use pages::{Pages, Root};
 pub use patch::Patch;
 pub use pool::{Permit, Pool, PoolId, Pools, SMALL_BYTES_MAX};
-pub use rights::{DatabaseSet, KeyAccess, Rights};
+pub use rights::{CommandRule, DatabaseSet, KeyAccess, Rights};
 pub use rng::Rng;
 pub use shard_clock::CLOCK_TOLERANCE_MS;
 pub use size::ByteSize;

@@ -3,12 +3,14 @@
 use crate::{Change, Check, Expected, Key, KeyRange, Operation, Space, Transaction};
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
-use std::io;
+use std::{fmt, io};
 
 /// Replaces the flag of an administrator in the encoding. The databases follow.
 const CONFINED: u8 = 2;
 /// Replaces it for a user who may exceed quotas. The flag and the databases follow.
 const BEYOND_QUOTA: u8 = 3;
+/// Replaces it for a user with rules for commands or channels. All fields follow.
+const WITH_RULES: u8 = 4;
 
 /// What a user may do. Any user may see the status and the metrics of the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -23,6 +25,24 @@ pub struct Rights {
     pub databases: DatabaseSet,
     /// Quotas refuse this user only at a higher mark.
     pub is_beyond_quota: bool,
+    /// The last rule that covers a command decides. Without rules, the other rights alone decide.
+    pub commands: Vec<CommandRule>,
+    /// Prefixes of the channels that the user may use. `None`: channels have the rights of keys.
+    pub channels: Option<Vec<Bytes>>,
+}
+
+/// Like `+get` or `-@dangerous` in Redis.
+#[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct CommandRule {
+    pub is_allowed: bool,
+    /// `command`, `container|subcommand` or `@category`, in lower case.
+    pub target: String,
+}
+
+impl fmt::Display for CommandRule {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}{}", if self.is_allowed { '+' } else { '-' }, self.target)
+    }
 }
 
 /// By default, it has all databases.
@@ -64,7 +84,14 @@ impl Rights {
         write: Vec::new(),
         databases: DatabaseSet::ALL,
         is_beyond_quota: false,
+        commands: Vec::new(),
+        channels: None,
     };
+
+    /// Whether they need `Feature::UserRules`.
+    pub fn has_rules(&self) -> bool {
+        !self.commands.is_empty() || self.channels.is_some()
+    }
 
     pub fn is_confined(&self) -> bool {
         self.databases != DatabaseSet::ALL
@@ -80,7 +107,11 @@ impl Rights {
     /// Only the channels of notifications belong to a database. That of a message is checked
     /// separately.
     pub fn allows_channel(&self, access: KeyAccess, name: &[u8]) -> bool {
-        self.allows_name(access, name)
+        let has_prefix = match &self.channels {
+            Some(prefixes) => prefixes.iter().any(|prefix| name.starts_with(prefix)),
+            None => self.allows_name(access, name),
+        };
+        has_prefix
             && database_of_channel(name).is_none_or(|database| self.databases.contains(database))
     }
 
@@ -144,7 +175,10 @@ fn database_of_channel(name: &[u8]) -> Option<Space> {
 
 impl BorshSerialize for Rights {
     fn serialize<W: io::Write>(&self, writer: &mut W) -> io::Result<()> {
-        if self.is_beyond_quota {
+        if self.has_rules() {
+            (WITH_RULES, self.is_admin, self.databases, self.is_beyond_quota).serialize(writer)?;
+            (&self.commands, &self.channels).serialize(writer)?;
+        } else if self.is_beyond_quota {
             (BEYOND_QUOTA, self.is_admin, self.databases).serialize(writer)?;
         } else if self.is_confined() {
             assert!(!self.is_admin, "an administrator has all databases");
@@ -158,14 +192,22 @@ impl BorshSerialize for Rights {
 
 impl BorshDeserialize for Rights {
     fn deserialize_reader<R: io::Read>(reader: &mut R) -> io::Result<Rights> {
-        let kind = u8::deserialize_reader(reader)?;
-        let (is_admin, databases) = match kind {
-            BEYOND_QUOTA => BorshDeserialize::deserialize_reader(reader)?,
-            CONFINED => (false, DatabaseSet::deserialize_reader(reader)?),
-            flag => (bool::try_from_slice(&[flag])?, DatabaseSet::ALL),
-        };
-        let (read, write) = BorshDeserialize::deserialize_reader(reader)?;
-        Ok(Rights { is_admin, read, write, databases, is_beyond_quota: kind == BEYOND_QUOTA })
+        let mut rights = Rights::default();
+        match u8::deserialize_reader(reader)? {
+            WITH_RULES => {
+                (rights.is_admin, rights.databases, rights.is_beyond_quota) =
+                    BorshDeserialize::deserialize_reader(reader)?;
+                (rights.commands, rights.channels) = BorshDeserialize::deserialize_reader(reader)?;
+            }
+            BEYOND_QUOTA => {
+                rights.is_beyond_quota = true;
+                (rights.is_admin, rights.databases) = BorshDeserialize::deserialize_reader(reader)?;
+            }
+            CONFINED => rights.databases = DatabaseSet::deserialize_reader(reader)?,
+            flag => rights.is_admin = bool::try_from_slice(&[flag])?,
+        }
+        (rights.read, rights.write) = BorshDeserialize::deserialize_reader(reader)?;
+        Ok(rights)
     }
 }
 
@@ -242,6 +284,14 @@ mod tests {
             (Rights::ADMIN, &[1][..]),
             (Rights { databases, ..Rights::default() }, &[2, 0xfd, 0xff]),
             (Rights { databases, is_beyond_quota: true, ..Rights::default() }, &[3, 0, 0xfd, 0xff]),
+            (
+                Rights {
+                    commands: vec![CommandRule { is_allowed: true, target: "a".into() }],
+                    channels: Some(vec!["b".into()]),
+                    ..Rights::default()
+                },
+                b"\x04\0\0\0\0\x01\0\0\0\x01\x01\0\0\0a\x01\x01\0\0\0\x01\0\0\0b",
+            ),
         ] {
             let bytes = [start, &[0; 8]].concat();
             assert_eq!(borsh::to_vec(&rights).unwrap(), bytes);

@@ -42,7 +42,7 @@ const DEPENDENCIES: &[(&str, &str)] = &[
         "types storage protocol commands control gateway executor state-machine node redis host \
          config network",
     ),
-    ("listener", "types protocol commands gateway node redis host config network runtime"),
+    ("listener", "types api protocol commands gateway node redis host config network runtime"),
     (
         "http",
         "types api search protocol commands control gateway executor feed searcher host config \

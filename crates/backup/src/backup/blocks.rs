@@ -26,7 +26,7 @@ impl Blocks {
         loop {
             if let Some((block, bytes)) = self.reader.next_block()? {
                 nodes.note_progress();
-                self.from = block.sequel.id().map(<[u8]>::to_vec);
+                self.from = block.resume_id().map(<[u8]>::to_vec);
                 return Ok((block, bytes));
             }
             match self.receive(nodes).await {

@@ -13,6 +13,7 @@ mod standby;
 mod without_archive;
 
 use crate::backup::{describe, warn_if_ahead};
+use crate::settings::Settings;
 use crate::store::location::{Kind, source_kind};
 use crate::store::s3_path;
 use anyhow::{Context, anyhow};
@@ -28,7 +29,7 @@ use flotilla_feed::{CacheSizes, End, Limits, Phase, SlotSizes};
 use flotilla_input::refuse_redis_directory;
 use flotilla_types::{ByteSize, Space, Timestamp};
 use options::ArchiveOptions;
-use source::Source;
+use source::{Source, StoredSettings};
 use std::cell::Cell;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -36,6 +37,7 @@ use std::time::Duration;
 
 /// A node gives up on a shard earlier.
 const STALL_TIME_MAX: Duration = Duration::from_secs(70);
+const NO_USERS: &str = "this backup has no users, because it is from release 0.7 or earlier";
 
 #[derive(Args, Debug)]
 pub struct RestoreArgs {
@@ -45,7 +47,7 @@ pub struct RestoreArgs {
     #[arg(long)]
     dry_run: bool,
     /// If a bucket has both under this name: use the single backup, not the archive.
-    #[arg(long, conflicts_with_all = ["archive", "at", "users", "follow", "promote", "list"])]
+    #[arg(long, conflicts_with_all = ["archive", "at", "follow", "promote", "list"])]
     single: bool,
     /// How long to retry without progress. A pipe cannot be retried.
     #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "60s")]
@@ -98,7 +100,12 @@ impl RestoreArgs {
                 caches.note(&block);
                 Ok(())
             })?;
-            caches.check(&source.limits.unwrap_or_default()).map_err(anyhow::Error::from)?;
+            if self.archive.users && source.settings.users.is_none() {
+                return Err(anyhow!("{NO_USERS}: run this without --users").into());
+            }
+            caches
+                .check(&source.settings.limits.unwrap_or_default())
+                .map_err(anyhow::Error::from)?;
         }
         let nodes = self.connect(self.retry_for).await?;
         match &sizes {
@@ -111,7 +118,7 @@ impl RestoreArgs {
             () = interruption.notified() => Err(anyhow!("interrupted")),
             result = self.restore(nodes, can_repeat, &has_sent) => result,
         };
-        let (restored, limits) = result.map_err(|error| match error.downcast_ref() {
+        let (restored, StoredSettings { limits, users }) = result.map_err(|error| match error.downcast_ref() {
             Some(ClientError::Refused(response)) if matches!(response.status, 401 | 403 | 409) => {
                 error
             }
@@ -121,7 +128,23 @@ impl RestoreArgs {
                  the same backup"
             ),
         })?;
+        if self.archive.users {
+            self.restore_users(users, limits.as_ref())
+                .await
+                .context("only the keys are restored")?;
+        }
         self.print_result(&restored, limits.as_ref()).await
+    }
+
+    async fn restore_users(
+        &self,
+        users: Option<Vec<u8>>,
+        limits: Option<&Limits>,
+    ) -> anyhow::Result<()> {
+        let (users, limits) = users.zip(limits).context(NO_USERS)?;
+        let mut nodes = Failover::new(&self.target, STALL_TIME_MAX, self.retry_for).await?;
+        settings::replace_limits(&mut nodes, limits).await?;
+        settings::create_users(&mut nodes, Settings::decode(&users)?).await
     }
 
     /// Refuses a cluster that cannot store every backup.
@@ -153,13 +176,13 @@ impl RestoreArgs {
         Ok(ExitCode::SUCCESS)
     }
 
-    /// Returns the end of the backup and its size, and its limits if it has them.
+    /// Returns the end of the backup and its size, and its settings.
     async fn restore(
         &self,
         mut nodes: Failover,
         can_repeat: bool,
         has_sent: &Cell<bool>,
-    ) -> anyhow::Result<((End, u64), Option<Limits>)> {
+    ) -> anyhow::Result<((End, u64), StoredSettings)> {
         let mut furthest = 0;
         let mut was_unrestored = false;
         let mut earlier = None;
@@ -182,7 +205,7 @@ impl RestoreArgs {
                 furthest = source.bar.position();
                 nodes.note_progress();
             }
-            let limits = source.limits.take();
+            let settings = std::mem::take(&mut source.settings);
             drop(source);
             match result {
                 // An earlier attempt has succeeded, and only its response was lost.
@@ -196,10 +219,10 @@ impl RestoreArgs {
                                 .is_some_and(|last| Some(last) != earlier)) =>
                 {
                     let mut source = Source::open(&self.file, "verifying")?;
-                    return Ok((source.verify()?, source.limits));
+                    return Ok((source.verify()?, source.settings));
                 }
                 Err(error) if can_repeat => nodes.handle(error).await?,
-                result => return Ok((result?, limits)),
+                result => return Ok((result?, settings)),
             }
         }
     }

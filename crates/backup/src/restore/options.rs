@@ -1,4 +1,4 @@
-//! The flags of `flotilla restore` that only an archive takes.
+//! The flags of `flotilla restore` for archives, and `--users`.
 
 use crate::backup::describe;
 use crate::points::{At, parse_at, parse_time};
@@ -34,9 +34,9 @@ pub(super) struct ArchiveOptions {
     /// If a bucket has both under this name: use the archive, not the single backup.
     #[arg(long)]
     archive: bool,
-    /// Also create the users of that point, with their tokens, and replace the limits that
-    /// databases already have.
-    #[arg(long, conflicts_with = "dry_run")]
+    /// Also create the users of the backup, with their tokens and passwords, and replace the limits
+    /// that databases already have.
+    #[arg(long, conflicts_with = "dry_run", help_heading = None)]
     pub(super) users: bool,
     /// Make the cluster a standby: keep running, and load each new point.
     #[arg(long, conflicts_with_all = NOT_WITH_FOLLOW)]
@@ -70,7 +70,7 @@ pub(super) struct ArchiveOptions {
 
 impl ArchiveOptions {
     pub(super) fn is_used(&self) -> bool {
-        self.at.is_some() || self.users || self.follow || self.promote || self.list || self.archive
+        self.at.is_some() || self.follow || self.promote || self.list || self.archive
     }
 
     /// Adds how long before `--at` the point is.

@@ -73,74 +73,82 @@ impl Loader {
         Ok(caches.check(&stored)?)
     }
 
-    /// A closed shard takes no fence, but it has no eviction on its way either.
-    async fn set_limit(&mut self, database: Space, limit: Option<Limit>) -> anyhow::Result<()> {
-        let query = limit.map_or("bytes_max=none".to_owned(), |Limit { bytes_max, is_cache }| {
-            format!("bytes_max={bytes_max}&cache={is_cache}&force=true")
-        });
-        let path = format!("{DATABASES_PATH}/{}?{query}", database.number());
-        self.nodes.send(&Request::new(Method::PUT, path)).await.map(drop)
-    }
-
     /// A database that has a limit keeps it.
     pub(super) async fn add_limits(&mut self, point: Point) -> anyhow::Result<()> {
         let present = read_databases(&mut self.nodes).await?;
         for (database, limit) in self.settings_at(point).await?.limits() {
             if limit_in(&present, database).is_none() {
-                self.set_limit(database, Some(limit)).await?;
+                set_limit(&mut self.nodes, database, Some(limit)).await?;
             }
         }
         Ok(())
     }
 
-    /// Also ends the caches that the point lacks, because they would evict restored keys.
-    async fn replace_limits(&mut self, stored: &Limits) -> anyhow::Result<()> {
-        let present = read_databases(&mut self.nodes).await?;
-        for database in Space::databases() {
-            let db = database.number();
-            let then = stored.get(&database).copied();
-            match (limit_in(&present, database), then) {
-                (now, _) if now == then => continue,
-                (Some(now), None) if !now.is_cache => continue,
-                (Some(_), None) => {
-                    warn(format!("database {db} was no cache at that point: its limit is removed"))
-                }
-                (Some(_), Some(_)) => {
-                    warn(format!("the limit of database {db} is replaced by that of the point"))
-                }
-                (None, _) => {}
-            }
-            self.set_limit(database, then).await?;
-        }
-        Ok(())
-    }
-
-    /// The limits of databases, and the users. Existing users stay as they are: one of them runs
-    /// this command.
+    /// The limits of databases, and the users.
     pub(super) async fn restore_settings(&mut self, point: Point) -> anyhow::Result<()> {
         let settings = self.settings_at(point).await?;
-        self.replace_limits(&settings.limits()).await?;
-        for mut user in settings.users {
-            user.remove("has_certificate");
-            let user = Value::from(user);
-            let request = Request::new(Method::POST, "/v1/users")
-                .header("content-type", "application/json")
-                .body(user.to_string());
-            match self.nodes.send(&request).await {
-                Ok(_) => self.nodes.note_progress(),
-                Err(error) if status_of(&error) == Some(409) => {
-                    warn(format!("user {} exists, and keeps its token and rights", user["name"]))
-                }
-                Err(error) if is_conflict(&error) => {
-                    bail!(
-                        "cannot restore user {}: {error}; create that user first, or run this \
-                         without --users",
-                        user["name"]
-                    )
-                }
-                Err(error) => return Err(error),
-            }
-        }
-        Ok(())
+        replace_limits(&mut self.nodes, &settings.limits()).await?;
+        create_users(&mut self.nodes, settings).await
     }
+}
+
+/// A closed shard takes no fence, but it has no eviction on its way either.
+async fn set_limit(
+    nodes: &mut Failover,
+    database: Space,
+    limit: Option<Limit>,
+) -> anyhow::Result<()> {
+    let query = limit.map_or("bytes_max=none".to_owned(), |Limit { bytes_max, is_cache }| {
+        format!("bytes_max={bytes_max}&cache={is_cache}&force=true")
+    });
+    let path = format!("{DATABASES_PATH}/{}?{query}", database.number());
+    nodes.send(&Request::new(Method::PUT, path)).await.map(drop)
+}
+
+/// Also ends the caches that the point lacks, because they would evict restored keys.
+pub(super) async fn replace_limits(nodes: &mut Failover, stored: &Limits) -> anyhow::Result<()> {
+    let present = read_databases(nodes).await?;
+    for database in Space::databases() {
+        let db = database.number();
+        let then = stored.get(&database).copied();
+        match (limit_in(&present, database), then) {
+            (now, _) if now == then => continue,
+            (Some(now), None) if !now.is_cache => continue,
+            (Some(_), None) => {
+                warn(format!("database {db} was no cache at that point: its limit is removed"))
+            }
+            (Some(_), Some(_)) => {
+                warn(format!("the limit of database {db} is replaced by that of the point"))
+            }
+            (None, _) => {}
+        }
+        set_limit(nodes, database, then).await?;
+    }
+    Ok(())
+}
+
+/// Existing users stay as they are: one of them runs this command.
+pub(super) async fn create_users(nodes: &mut Failover, settings: Settings) -> anyhow::Result<()> {
+    for mut user in settings.users {
+        user.remove("has_certificate");
+        let user = Value::from(user);
+        let request = Request::new(Method::POST, "/v1/users")
+            .header("content-type", "application/json")
+            .body(user.to_string());
+        match nodes.send(&request).await {
+            Ok(_) => nodes.note_progress(),
+            Err(error) if status_of(&error) == Some(409) => {
+                warn(format!("user {} exists, and keeps its token and rights", user["name"]))
+            }
+            Err(error) if is_conflict(&error) => {
+                bail!(
+                    "cannot restore user {}: {error}; create that user first, or run this \
+                         without --users",
+                    user["name"]
+                )
+            }
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(())
 }

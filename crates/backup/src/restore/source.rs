@@ -17,12 +17,20 @@ use std::path::Path;
 
 const PIECE_BYTES: u64 = 256 << 10;
 
+/// What a single backup has besides its keys. Those of earlier releases have neither part.
+#[derive(Default)]
+pub(super) struct StoredSettings {
+    pub(super) limits: Option<Limits>,
+    /// As JSON.
+    pub(super) users: Option<Vec<u8>>,
+}
+
 pub(crate) struct Source {
     bytes: Box<dyn Read>,
     reader: BlockReader,
     pub(super) bar: ProgressBar,
     /// Of the blocks so far.
-    pub(super) limits: Option<Limits>,
+    pub(super) settings: StoredSettings,
 }
 
 impl Source {
@@ -48,7 +56,12 @@ impl Source {
     fn new(input: impl Read + Send + 'static, bar: ProgressBar) -> anyhow::Result<Source> {
         let bytes = decompress(Box::new(bar.wrap_read(input))).context("cannot read the backup")?;
         let bytes = refuse_redis_dump(bytes)?;
-        Ok(Source { bytes, reader: BlockReader::default(), bar, limits: None })
+        Ok(Source {
+            bytes,
+            reader: BlockReader::default(),
+            bar,
+            settings: StoredSettings::default(),
+        })
     }
 
     fn next_piece(
@@ -68,7 +81,9 @@ impl Source {
         }
         self.reader.push(&piece);
         while let Some((block, _)) = self.reader.next_block()? {
-            self.limits = block.limits().or(self.limits.take());
+            if let Some(limits) = block.limits() {
+                self.settings = StoredSettings { limits: Some(limits), users: block.users() };
+            }
             take(block)?;
         }
         Ok(Some(piece.into()))

@@ -123,7 +123,7 @@ pub(crate) async fn source_kind(
     match (chosen, path) {
         (Some(Kind::Archive), None) if location.is_file() => Err(CommandError::Usage(format!(
             "{name} is a file, but these options need the archive of `flotilla backup --follow`: a \
-             single backup has one point, and no users"
+             single backup has one point"
         ))),
         (Some(kind), _) => Ok(kind),
         (None, None) if location != Path::new("-") && location.is_dir() => Ok(Kind::Archive),

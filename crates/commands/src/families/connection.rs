@@ -16,10 +16,10 @@ commands! {
             "Returns PONG, or the message", Parse(ping);
         "echo", 2, NONE, [FAST], "message",
             "Returns the message", Parse(ping);
-        "hello", -1, NONE, [FAST, NO_AUTH], "[2|3 [AUTH user token] [SETNAME name]]",
+        "hello", -1, NONE, [FAST, NO_AUTH], "[2|3 [AUTH user password] [SETNAME name]]",
             "Selects the protocol version", Parse(hello),
             secrets_from: 2;
-        "auth", -2, NONE, [FAST, NO_AUTH], "[user] token",
+        "auth", -2, NONE, [FAST, NO_AUTH], "[user] password",
             "Authenticates the connection", Parse(auth),
             secrets_from: 1;
         "select", 2, NONE, [FAST, SELECT], "database",

@@ -38,22 +38,6 @@ impl Command {
         format!("| Command | Effect |\n|---|---|\n{rows}")
     }
 
-    /// The categories of Redis follow from the group and the flags.
-    fn has_category(&self, category: &str) -> bool {
-        match category {
-            "read" => self.is_read_only(),
-            "slow" => !self.has(Flags::FAST),
-            "write" => self.has(Flags::WRITE),
-            "fast" => self.has(Flags::FAST),
-            "admin" => self.has(Flags::ADMIN),
-            "blocking" => self.has(Flags::BLOCKING),
-            "keyspace" => self.group == "generic",
-            "sortedset" => self.group.starts_with("sorted"),
-            "transaction" => self.group == "transactions",
-            _ => self.group == category,
-        }
-    }
-
     fn synopsis(&self) -> String {
         format!("{} {}", self.name.replace('|', " ").to_uppercase(), self.usage)
             .trim_end()

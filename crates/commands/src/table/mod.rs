@@ -2,7 +2,8 @@
 //! docs/reference/redis-commands.md and the tests use it. Each module of `families` has its own
 //! rows.
 //!
-//! The rights that a command needs follow from the keys that it reads and writes.
+//! The rights that a command needs follow from the keys that it reads and writes, and from
+//! its categories in `acl`.
 
 pub(crate) mod describe;
 mod flags;

@@ -1,5 +1,6 @@
 //! Runs the binary as users do: commands, and nodes that start, fail and leave.
 
+mod acl;
 mod archive;
 mod backup;
 mod bad_gateway;

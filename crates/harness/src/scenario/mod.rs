@@ -15,6 +15,7 @@ pub mod health;
 pub mod idle;
 pub mod large_set;
 pub mod limits;
+pub mod logins;
 pub mod many_keys;
 pub mod mass_expiry;
 pub mod pairs;

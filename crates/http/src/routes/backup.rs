@@ -56,7 +56,9 @@ pub(super) async fn backup(request: &HttpRequest<'_>) -> Result<Response, Proble
         Some(interval) => Backup::open_continuous(node, random, interval, id.as_deref()).await,
         None => Backup::open(node, random, id.as_deref()).await,
     };
-    let backup = backup.map_err(feed_problem)?;
+    let server = Rc::clone(request.server);
+    let read_users = move || super::users::list_with_hashes(&*server.backend);
+    let backup = backup.map_err(feed_problem)?.with_users(read_users);
     let server = Rc::clone(request.server);
     let caller = request.caller.clone().ok_or_else(forbidden)?;
     let deadline = request.deadline();

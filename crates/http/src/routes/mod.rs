@@ -112,6 +112,8 @@ pub(super) async fn respond(
         Route::Users => users::list(request),
         Route::UserCreate => Box::pin(users::create(request, body)).await,
         Route::UserRotate(name) => Box::pin(users::rotate(request, name, body)).await,
+        Route::UserPasswords(name) => Box::pin(users::set_passwords(request, name, body)).await,
+        Route::UserImport => Box::pin(users::import(request, body)).await,
         Route::UserDelete(name) => Box::pin(users::delete(request, name)).await,
         Route::Stats => Box::pin(stats::get(request)).await,
         Route::Livez => Ok(monitoring::livez()),

@@ -224,16 +224,17 @@ fn authority_params(cluster: ClusterId) -> CertificateParams {
 
 /// The certificates of the authorities, for clients.
 pub fn to_pem(authorities: &[Authority]) -> String {
-    let certificate = |authority: &Authority| {
-        let text = BASE64_STANDARD.encode(&authority.certificate);
-        let lines: Vec<&str> = text
-            .as_bytes()
-            .chunks(64)
-            .map(|line| std::str::from_utf8(line).expect("base64 is ASCII"))
-            .collect();
-        format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", lines.join("\n"))
-    };
-    authorities.iter().map(certificate).collect()
+    authorities.iter().map(|authority| pem_of(&authority.certificate)).collect()
+}
+
+pub fn pem_of(certificate: &[u8]) -> String {
+    let text = BASE64_STANDARD.encode(certificate);
+    let lines: Vec<&str> = text
+        .as_bytes()
+        .chunks(64)
+        .map(|line| std::str::from_utf8(line).expect("base64 is ASCII"))
+        .collect();
+    format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", lines.join("\n"))
 }
 
 #[cfg(test)]

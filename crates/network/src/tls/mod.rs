@@ -3,6 +3,7 @@
 
 mod acceptor;
 mod certificate;
+mod client_issuer;
 pub mod client_key;
 mod files;
 mod node_key;
@@ -10,7 +11,8 @@ mod secret_key;
 mod socket;
 
 pub use acceptor::Acceptor;
-pub use certificate::{Certificate, new_authority, to_pem};
+pub use certificate::{Certificate, new_authority, pem_of, to_pem};
+pub use client_issuer::{hash_of_issuer, is_authority};
 pub use client_key::{client_key, hash_of_node_key};
 pub use node_key::NodeKey;
 pub use secret_key::authorities_of_secret;

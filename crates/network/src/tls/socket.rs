@@ -1,12 +1,13 @@
 //! An accepted connection, with or without TLS. The first byte decides.
 
-use super::client_key;
+use super::{client_issuer, client_key};
 use crate::tls::Acceptor;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use flotilla_protocol::access::TokenHash;
+use flotilla_protocol::user::Issuer;
 use rustls::ServerConnection;
-use rustls::pki_types::CertificateDer;
+use rustls::pki_types::{CertificateDer, UnixTime};
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -43,6 +44,12 @@ impl Socket {
     /// The hash of the public key that a client has proven with a certificate.
     pub fn client_key(&self) -> Option<TokenHash> {
         client_key(self.certificate()?)
+    }
+
+    /// The first of these issuers that vouches for the client's certificate now.
+    pub fn find_issuer<'a>(&self, issuers: impl Iterator<Item = &'a Issuer>) -> Option<&'a Issuer> {
+        let Socket::Tls(stream) = self else { return None };
+        client_issuer::find(stream.get_ref().1.peer_certificates()?, issuers, UnixTime::now())
     }
 
     /// For a caller that decrypts the stream itself.

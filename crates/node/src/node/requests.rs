@@ -9,7 +9,7 @@ use flotilla_protocol::migration::Migration;
 use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
 use flotilla_protocol::terms::{PackedTerms, Terms};
 use flotilla_protocol::transaction::ShardWrite;
-use flotilla_types::{Feature, Instant, Slot, Transaction};
+use flotilla_types::{Instant, Slot, Transaction};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -37,10 +37,10 @@ impl Node {
             );
         }
         if let Request::Admin(AdminRequest { action, .. }) = &request
-            && matches!(action, AdminAction::CreateCountedJoinToken { .. })
-            && !cx.control.allows(Feature::CountedJoinTokens)
+            && let Some(feature) = action.feature()
+            && !cx.control.allows(feature)
         {
-            let detail = Feature::CountedJoinTokens.refusal("this setting");
+            let detail = feature.refusal("this setting");
             return turn.refuse(waiter.to, FailureReason::Forbidden, detail);
         }
         if let Request::Join(join) = &request {

@@ -7,7 +7,7 @@
 //! | `monitor`, `slow_log`, `redaction` | `MONITOR`; `SLOWLOG`; the words that they show |
 //! | `statistics`, `key_count`, `expiring` | `INFO`; its counts of keys and of deadlines |
 //! | `memory`, `rates`, `absent_features` | its memory; its rates; its fields that never change |
-//! | `settings` | `CONFIG` |
+//! | `settings`, `users` | `CONFIG`; `ACL` |
 
 mod absent_features;
 mod buffers;
@@ -22,6 +22,7 @@ mod redaction;
 pub(super) mod settings;
 mod slow_log;
 pub(super) mod statistics;
+mod users;
 
 pub(super) use buffers::Buffers;
 pub(super) use clients::{Addresses, Listed, client_id};
@@ -89,6 +90,7 @@ async fn run(
                 .service
                 .admit_reply(clients::ask_all_nodes(*query, observer, user).await?);
         }
+        OperatorCommand::Acl(call) => return users::run(*call, server, user).await,
         OperatorCommand::WhoAmI => return Ok(Value::bulk(user.name())),
         OperatorCommand::ReadSlowLog(count) => {
             return server.service.admit_reply(tools.slow_log.latest(count));

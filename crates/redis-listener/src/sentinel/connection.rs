@@ -2,16 +2,21 @@
 //! command runs, so a connection needs little memory.
 
 use super::SentinelServer;
+use crate::access::parse_token;
 use crate::connection::{close, open};
+use flotilla_commands::Credentials;
 use flotilla_listener::access::{Identity, identify};
 use flotilla_listener::clients::Client;
+use flotilla_listener::passwords::PasswordLogin;
 use flotilla_network::tls::Socket;
 use flotilla_redis::sentinel::{SentinelClient, SentinelConnection};
 use std::io;
 use std::net::IpAddr;
+use std::pin::pin;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
+use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 const READ_BYTES: usize = 512;
@@ -26,19 +31,39 @@ pub(super) async fn serve(
 ) -> io::Result<()> {
     let SentinelServer { shared, node, .. } = server;
     let Some(mut socket) = open(&shared.options, socket).await? else { return Ok(()) };
-    // A valid token exempts the connection from the limit on unauthenticated ones.
-    let log_in = |token| {
+    // Valid credentials exempt the connection from the limit on unauthenticated ones.
+    let note_token = |token| {
         let identity = identify(token, from, &shared.options, node);
         if let Identity::Local | Identity::User { .. } = identity {
             client.mark_authenticated();
         }
     };
+    // The client needs no password, so it does not wait for the check.
+    let (login_sender, mut logins) = mpsc::channel(1);
+    let log_in = |credentials @ Credentials { user, token }: &Credentials| {
+        if let Some(token) = parse_token(credentials) {
+            note_token(token);
+        } else if let Some(login) = PasswordLogin::new(user.as_deref(), token, from, node) {
+            drop(login_sender.try_send(login));
+        }
+    };
+    let mut check_passwords = pin!(async {
+        while let Some(login) = logins.recv().await {
+            let passwords = &shared.options.passwords;
+            if passwords.check(&login).await.is_ok()
+                && let Some(token) = passwords.token_of(&login)
+            {
+                note_token(token);
+            }
+        }
+    });
     let stay = || client.try_stay(shared.options.connections_max);
     let client = SentinelClient { id: client.id(), address: from, log_in: &log_in, stay: &stay };
     let mut connection = SentinelConnection::new(&shared.sentinel, node, client);
     let mut buffer = [0; READ_BYTES];
     while !connection.has_ended() {
         tokio::select! {
+            () = &mut check_passwords => unreachable!("the sender lives longer"),
             () = connection.wait_for_change(), if connection.is_subscribed() => {
                 connection.append_messages().await;
                 send(&mut socket, &connection.take_output()).await?;

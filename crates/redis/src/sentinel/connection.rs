@@ -11,13 +11,11 @@ use crate::known_clients::{Need, ReplicaQuestions, asks_for_one_master};
 use crate::tracking::Tracking;
 use bytes::Bytes;
 use core::net::IpAddr;
-use flotilla_api::Token;
 use flotilla_api::redis::{Frame, Protocol, Reader, Value};
 use flotilla_commands::{
     ClientCommand, Command, ConnectionCommand, Credentials, Flags, Limits, OperatorCommand, Parsed,
     PubSubCommand, ServerCommand, TrackingCommand,
 };
-use flotilla_protocol::access::TokenHash;
 use flotilla_protocol::sentinel::Bucket;
 use flotilla_types::{Space, Timestamp};
 use futures_util::future::join;
@@ -66,8 +64,8 @@ const COMMAND_BYTES_MAX: usize = 4 << 10;
 pub struct SentinelClient<'a> {
     pub id: u64,
     pub address: IpAddr,
-    /// Gets the token of each login.
-    pub log_in: &'a dyn Fn(TokenHash),
+    /// Gets the credentials of each login.
+    pub log_in: &'a dyn Fn(&Credentials),
     /// Asks for a lasting place. Returns false if there are too many subscribers.
     pub stay: &'a dyn Fn() -> bool,
 }
@@ -349,8 +347,7 @@ impl<'a> SentinelConnection<'a> {
 
     /// Any password is accepted, because none is needed.
     fn log_in(&self, credentials: &Credentials) {
-        let Ok(token) = Token::parse(&String::from_utf8_lossy(&credentials.token)) else { return };
-        (self.client.log_in)(TokenHash(token.sha256()));
+        (self.client.log_in)(credentials);
     }
 }
 

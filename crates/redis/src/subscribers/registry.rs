@@ -554,9 +554,13 @@ impl Delivery {
 
     /// The user must be allowed to read the key of a notification, or else the channel.
     pub fn is_visible_with(&self, rights: &Rights) -> bool {
+        let allows_channel = || rights.allows_channel(KeyAccess::Read, &self.message().channel);
         match &self.content.key {
-            Some(key) => rights.allows_key(KeyAccess::Read, key),
-            None => rights.allows_channel(KeyAccess::Read, &self.message().channel),
+            Some(key) => {
+                rights.allows_key(KeyAccess::Read, key)
+                    && (rights.channels.is_none() || allows_channel())
+            }
+            None => allows_channel(),
         }
     }
 }

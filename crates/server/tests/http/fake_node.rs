@@ -54,6 +54,14 @@ pub(crate) struct FakeNode {
 }
 
 impl Users for FakeNode {
+    fn epoch(&self) -> u64 {
+        self.users.borrow().len() as u64
+    }
+
+    fn users(&self) -> std::sync::Arc<BTreeMap<String, User>> {
+        std::sync::Arc::default()
+    }
+
     fn user_of(&self, token: TokenHash) -> Option<(String, Rights)> {
         match self.lookups_left.get() {
             Some(0) => return None,
@@ -98,10 +106,6 @@ impl Backend for FakeNode {
         Err("this node has no TLS".to_owned())
     }
 
-    fn users(&self) -> BTreeMap<String, User> {
-        BTreeMap::new()
-    }
-
     fn databases(&self, _: DatabaseSet) -> Vec<DatabaseStatus> {
         Vec::new()
     }
@@ -114,10 +118,6 @@ impl Backend for FakeNode {
 
     fn is_join_token(&self, token: TokenHash) -> Result<bool, flotilla_api::Problem> {
         Ok(self.join_tokens.borrow().contains(&token))
-    }
-
-    fn epoch(&self) -> u64 {
-        self.users.borrow().len() as u64
     }
 
     fn refusal_of_put(&self, key: &Key) -> Option<Failure> {

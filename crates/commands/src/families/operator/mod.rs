@@ -2,8 +2,10 @@
 //! (docs/operations/redis-tools.md).
 
 mod clients;
+mod users;
 
 pub use clients::{ClientAction, ClientFilter, ClientQuery, ClientType};
+pub use users::AclCommand;
 
 use crate::Parsed;
 use crate::ServerCommand;
@@ -26,6 +28,7 @@ pub enum OperatorCommand {
     Configure(Vec<(String, Bytes)>),
     ResetStatistics,
     WhoAmI,
+    Acl(Box<AclCommand>),
 }
 
 commands! {
@@ -72,6 +75,22 @@ commands! {
             "Commands for users", Parse(help);
         "acl|whoami", 2, NONE, [NO_SCRIPT, VERBOSE], "",
             "Returns the user of the connection", Parse(|_| call(OperatorCommand::WhoAmI));
+        "acl|setuser", -3, NONE, [ADMIN, NO_SCRIPT, VERBOSE], "user [rule...]",
+            "Creates or changes a user", Parse(users::set),
+            secrets_from: 3;
+        "acl|getuser", 3, NONE, [ADMIN, NO_SCRIPT, VERBOSE], "user",
+            "Returns the rules of a user", Parse(users::get);
+        "acl|deluser", -3, NONE, [ADMIN, NO_SCRIPT, VERBOSE], "user...",
+            "Deletes users", Parse(users::delete);
+        "acl|list", 2, NONE, [ADMIN, NO_SCRIPT, VERBOSE], "",
+            "Returns the rules of all users", Parse(|_| users::call(AclCommand::List));
+        "acl|users", 2, NONE, [ADMIN, NO_SCRIPT, VERBOSE], "",
+            "Returns the names of the users", Parse(|_| users::call(AclCommand::Names));
+        "acl|save", 2, NONE, [ADMIN, NO_SCRIPT, VERBOSE], "",
+            "Has no effect: each change of a user is stored at once",
+            Parse(|_| users::call(AclCommand::Save));
+        "acl|cat", -2, NONE, [NO_SCRIPT, VERBOSE], "[category]",
+            "Returns the categories, or the commands of one", Parse(users::categories);
         "acl|help", 2, NONE, [HELP, VERBOSE], "",
             "Lists the subcommands", Parse(help);
         "module", -2, NONE, [CONTAINER, VERBOSE], "",

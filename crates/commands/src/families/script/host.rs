@@ -71,6 +71,10 @@ impl Host for CallHost<'_, '_> {
             Ok(command) => command,
             Err(message) => return Ok(Value::error(message)),
         };
+        if let Err(denial) = command.check_rules(&self.cx.caller().rights, words) {
+            self.cx.note(Note::Denied(command.name.to_owned()));
+            return Ok(denial.reply(&self.cx.caller().user, command));
+        }
         self.cx.set_protocol(protocol);
         let reply = self.cx.run_command(command, words).map_err(|stop| self.stop(stop))?;
         self.reply_bytes = self.cx.last_step_bytes();
@@ -87,6 +91,9 @@ impl Host for CallHost<'_, '_> {
             return Command::named(&words[0]).map(|_| false);
         };
         let rights = &self.cx.caller().rights;
+        if command.check_rules(rights, words).is_err() {
+            return Some(false);
+        }
         if command.has(Flags::PUBLISH) {
             let may_write = rights.allows_channel(KeyAccess::Write, &words[1]);
             return Some(may_write && may_publish_here(self.cx));

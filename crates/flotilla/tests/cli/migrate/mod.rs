@@ -12,6 +12,7 @@ mod relay;
 mod sentinel;
 mod source;
 mod stand_in;
+mod users;
 mod way_back;
 
 use super::bad_gateway::Loss;

@@ -88,6 +88,7 @@ impl<'a> Review<'a> {
             AdminAction::RotateToken { name, credentials, is_urgent } => {
                 self.decide_rotate_token(name, *credentials, *is_urgent)
             }
+            AdminAction::ChangeUsers { changes } => self.decide_change_users(changes),
             AdminAction::DeleteUser { name } => Ok(self.decide_delete_user(name)),
             AdminAction::AddAuthority { authority, is_successor } => {
                 self.decide_add_authority(authority, *is_successor)
@@ -251,6 +252,7 @@ impl<'a> Review<'a> {
             | AdminAction::PreferLeaders { .. }
             | AdminAction::SetLimit { .. }
             | AdminAction::UpdateUser { .. }
+            | AdminAction::ChangeUsers { .. }
             | AdminAction::Recover { .. } => Ok(nothing()),
         };
         described.unwrap_or_else(|refused| refused)

@@ -4,15 +4,11 @@ use super::review::{Decision, Refused, Review, json, refusal, reply};
 use flotilla_control::{ControlCommand, JoinToken, User};
 use flotilla_protocol::access::{Authority, Rights, TokenHash};
 use flotilla_protocol::admin::{AdminAction, AdminStatus, Credentials};
+use flotilla_protocol::user::UserChange;
 use flotilla_types::Timestamp;
 use serde_json::json;
 use std::num::NonZeroU32;
-use std::time::Duration;
 
-/// How long the previous token works after a rotation.
-const PREVIOUS_TOKEN_TIME: Duration = Duration::from_secs(86_400);
-
-const PREVIOUS_TOKENS_MAX: usize = 4;
 const TIME_IS_UNKNOWN: &str = "the cluster does not know the time yet: try again shortly";
 
 impl Review<'_> {
@@ -40,8 +36,11 @@ impl Review<'_> {
         }
     }
 
-    fn check_unused(&self, name: &str, credentials: Credentials) -> Result<(), Refused> {
-        match self.cx.control.user_of(credentials.hash(), self.cx.time()) {
+    fn check_unused(&self, name: &str, token: TokenHash) -> Result<(), Refused> {
+        let now = self.cx.time();
+        // A disabled user accepts nothing, but may be enabled again.
+        let has_token = |user: &User| user.token == Some(token) || user.accepts(token, now);
+        match self.cx.control.users.iter().find(|(_, user)| has_token(user)) {
             Some((owner, _)) if owner != name => {
                 Err(refusal(format!("user {owner} has this certificate: use one with another key")))
             }
@@ -55,24 +54,19 @@ impl Review<'_> {
         rights: &Rights,
         credentials: Credentials,
     ) -> Result<Decision, Refused> {
-        self.check_unused(name, credentials)?;
+        self.check_unused(name, credentials.hash())?;
         let token = credentials.hash();
         let has_certificate = matches!(credentials, Credentials::Certificate(_));
         match self.cx.control.users.get(name) {
-            Some(user) if user.rights == *rights && user.token == token => Ok(done(name)),
+            Some(user) if user.rights == *rights && user.token == Some(token) => Ok(done(name)),
             Some(_) => Err(reply(
                 AdminStatus::NameTaken,
                 format!("user {name} exists: choose another name, or delete it first"),
             )),
-            None => Ok(set(
-                name,
-                Some(User {
-                    rights: rights.clone(),
-                    token,
-                    previous_tokens: Vec::new(),
-                    has_certificate,
-                }),
-            )),
+            None => {
+                let user = User { has_certificate, ..User::with_token(rights.clone(), token) };
+                Ok(set(name, Some(user)))
+            }
         }
     }
 
@@ -90,10 +84,36 @@ impl Review<'_> {
         rights: &Rights,
     ) -> Result<Decision, Refused> {
         let user = self.find_user(name)?;
-        if user.rights == *rights {
+        let mut rights = rights.clone();
+        // A script that does not know these rules must not end them.
+        if !rights.is_admin {
+            if rights.commands.is_empty() {
+                rights.commands.clone_from(&user.rights.commands);
+            }
+            rights.channels = rights.channels.or_else(|| user.rights.channels.clone());
+        }
+        if user.rights == rights {
             return Ok(done(name));
         }
-        Ok(set(name, Some(User { rights: rights.clone(), ..user.clone() })))
+        Ok(set(name, Some(User { rights, ..user.clone() })))
+    }
+
+    pub(super) fn decide_change_users(&self, changes: &[UserChange]) -> Result<Decision, Refused> {
+        let present = |change: &UserChange| self.cx.control.users.get(&change.name);
+        if changes.iter().all(|change| present(change) == change.new.as_ref()) {
+            return Ok(Decision::Answer(reply(AdminStatus::Done, "{}")));
+        }
+        for change @ UserChange { name, old, new } in changes {
+            if present(change) != old.as_ref() {
+                let detail = format!("user {name} has changed meanwhile: try again");
+                return Err(reply(AdminStatus::NameTaken, detail));
+            }
+            if let Some(token) = new.as_ref().and_then(|user| user.token) {
+                self.check_unused(name, token)?;
+            }
+        }
+        let users = changes.iter().map(|change| (change.name.clone(), change.new.clone()));
+        Ok(Decision::Propose(ControlCommand::SetUsers { users: users.collect() }, Vec::new()))
     }
 
     pub(super) fn decide_rotate_token(
@@ -102,30 +122,26 @@ impl Review<'_> {
         credentials: Credentials,
         is_urgent: bool,
     ) -> Result<Decision, Refused> {
-        self.check_unused(name, credentials)?;
+        self.check_unused(name, credentials.hash())?;
         let user = self.find_user(name)?;
         let token = credentials.hash();
-        if user.token == token {
+        if user.token == Some(token) {
             return Ok(done(name));
         }
         let now = self.cx.settled_time();
         if now == Timestamp(0) && !is_urgent {
             return Err(refusal(TIME_IS_UNKNOWN));
         }
-        let until = Timestamp(now.0 + PREVIOUS_TOKEN_TIME.as_millis() as u64);
-        let mut previous_tokens = Vec::new();
-        if !is_urgent {
-            previous_tokens.clone_from(&user.previous_tokens);
-            previous_tokens.retain(|(_, until)| now < *until);
-            previous_tokens.truncate(PREVIOUS_TOKENS_MAX - 1);
-            previous_tokens.push((user.token, until));
-        }
         let has_certificate = matches!(credentials, Credentials::Certificate(_))
             || user.has_certificate && !is_urgent;
-        Ok(set(
-            name,
-            Some(User { rights: user.rights.clone(), token, previous_tokens, has_certificate }),
-        ))
+        let mut rotated =
+            User { token: Some(token), has_certificate, issuer: None, ..user.clone() };
+        if is_urgent {
+            rotated.previous_tokens.clear();
+        } else if let Some(previous) = user.token {
+            rotated.keep_previous(previous, now);
+        }
+        Ok(set(name, Some(rotated)))
     }
 
     pub(super) fn decide_join_token(
