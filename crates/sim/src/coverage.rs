@@ -62,7 +62,9 @@ flotilla_types::listed_enum! {
         Eviction,
         /// A search returned a state of its index.
         Search,
-        /// A search had the same result with and without complete index rows.
+        /// The order and the scores of a search were those of a single shard.
+        Ranking,
+        /// A search of a complete index had the result of the oracle.
         IndexRows,
         /// A node answered a forwarded request.
         Forward,

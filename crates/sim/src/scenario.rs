@@ -5,10 +5,12 @@
 
 use crate::clients::workload::WorkloadConfig;
 use crate::coverage::Fault;
+use crate::machine::network::HostNumber;
 use flotilla_control::ShardRules;
 use flotilla_node::NodeConfig;
 use flotilla_node::memory::{BUDGET_BYTES_MIN, MemoryBudget, MemorySettings};
 use flotilla_protocol::request::Formats;
+use flotilla_search::Scale;
 use flotilla_storage::log::LogOptions;
 use flotilla_types::{PlantedFault, Rng, VALUE_BYTES_DEFAULT_MAX};
 use std::time::Duration;
@@ -116,6 +118,8 @@ pub struct Scenario {
     /// The format levels that the nodes support.
     pub formats: Formats,
     pub node: NodeConfig,
+    /// Every second machine has this one instead of [`NodeConfig::index_scale`].
+    pub other_index_scale: Option<Scale>,
     pub log: LogOptions,
     pub workload: WorkloadConfig,
     /// Clients of the bank.
@@ -177,6 +181,7 @@ impl Scenario {
             },
             formats: Formats::SUPPORTED,
             node: draw_node_config(&mut rng, plant),
+            other_index_scale: None,
             log: LogOptions {
                 segment_bytes: 1 << rng.between(17, 20),
                 segment_count_max: rng.between(2, 8),
@@ -234,7 +239,19 @@ impl Scenario {
         // Simulated clients are slow, so a node counts as busy much earlier.
         scenario.node.busy_writes_per_tick = rng.below(3) as usize;
         scenario.node.busy_writes_per_batch = 1 + scenario.node.busy_writes_per_tick;
+        if matches!(family, Family::Evictions | Family::Searches) {
+            scenario.node.index_scale = draw_index_scale(&mut rng);
+            scenario.other_index_scale = rng.chance(1, 3).then(|| draw_index_scale(&mut rng));
+        }
         scenario
+    }
+
+    pub(crate) fn node_config_of(&self, host: HostNumber) -> NodeConfig {
+        let other_scale = self.other_index_scale.filter(|_| host % 2 == 1);
+        NodeConfig {
+            index_scale: other_scale.unwrap_or(self.node.index_scale),
+            ..self.node.clone()
+        }
     }
 
     /// Fast machines with the default settings. Shards split only for an operator.
@@ -425,6 +442,13 @@ fn draw_node_config(rng: &mut Rng, fault: Option<PlantedFault>) -> NodeConfig {
     group.uncommitted_bytes_max = (1 << rng.between(14, 22)).max(2 * group.message_bytes_max);
     group.commit_broadcast = rng.chance(1, 2);
     config
+}
+
+/// With the three smallest scales, even a merge of a few keys takes several steps.
+fn draw_index_scale(rng: &mut Rng) -> Scale {
+    let smallest = u64::from(Scale::SMALLEST.0);
+    let first = if rng.chance(2, 3) { smallest - 2 } else { 0 };
+    Scale(rng.between(first, smallest) as u8)
 }
 
 /// Simulated values are small, so the budget shrinks with them: down to the ratio of the smallest

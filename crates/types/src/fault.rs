@@ -219,6 +219,12 @@ crate::listed_enum! {
         SearchChecksOnlyNewValues,
         /// A write that replaces a value does not mark its key for the indexer.
         RewriteNotMarked,
+        /// The cleanup after a migration does not mark the keys that it deletes.
+        CleanupNotMarked,
+        /// The indexer takes the keys of other slots for absent.
+        IndexerHidesForeignKeys,
+        /// A step of the indexer applies although another one has changed its index since its view.
+        StepIgnoresSerial,
         /// The indexer leaves the entry of a key's earlier value.
         OldEntryKept,
         /// The indexer takes a key with a new deadline for unchanged.

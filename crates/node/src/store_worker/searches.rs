@@ -10,7 +10,9 @@ use flotilla_search::{Answer, IndexVisitor, Listing, Rows, Scale, Task, Unreadab
 use flotilla_state_machine::ShardView;
 use flotilla_storage::store::StoreError;
 use flotilla_types::index::Indexes;
-use flotilla_types::{Key, KeyRange, PlantedFault, Slots, Stored, Timestamp, ValueType, Version};
+use flotilla_types::{
+    Key, KeyRange, PlantedFault, Slots, Stored, Timestamp, ValueType, Version, planted_bug,
+};
 use std::cell::Cell;
 use std::ops::Range;
 
@@ -141,7 +143,8 @@ pub(super) fn run(job: SearchJob, events: &mut Vec<Event>) -> Result<Reply, Stor
 }
 
 pub(super) fn index(IndexJob { view, work, tuning, .. }: IndexJob) -> Result<Reply, StoreError> {
-    let rows = ViewRows::new(view.with_all_keys(), tuning);
+    let mut rows = ViewRows::new(view.with_all_keys(), tuning);
+    planted_bug!(rows, IndexerHidesForeignKeys, rows.view = rows.view.without_foreign_keys());
     let updates = rows.explain(next_updates(&rows, &|_| work))?;
     Ok(Reply::Shard(ShardReply::IndexUpdates(updates)))
 }

@@ -115,6 +115,9 @@ pub fn planted(fault: PlantedFault) -> (Family, &'static str) {
         }
         EvictionFromWrongDatabase | EvictionIgnoresVersion => (Family::Evictions, calls::EVICTIONS),
         RewriteNotMarked
+        | CleanupNotMarked
+        | IndexerHidesForeignKeys
+        | StepIgnoresSerial
         | OldEntryKept
         | DeadlineNotIndexed
         | MergeForgetsDeletes

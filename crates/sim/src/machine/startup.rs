@@ -204,7 +204,7 @@ impl World {
         }
         let rng = self.rng.machines.fork();
         let log_at_start = Some(LogAtStart::of(&log));
-        let config = NodeConfig { log_at_start, ..self.scenario.node.clone() };
+        let config = NodeConfig { log_at_start, ..self.scenario.node_config_of(number) };
         let node = match Node::start(config, identity, recovered, stored, rng, now) {
             Ok(node) => node,
             Err(error) => return self.cannot_start(number, &error.to_string()),

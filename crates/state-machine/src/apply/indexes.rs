@@ -165,8 +165,11 @@ impl<S: StateStore> EntryApplier<'_, S> {
         self.put_index(number, index);
     }
 
-    fn update_index(&mut self, IndexUpdate { number, serial, progress, rows }: IndexUpdate) {
+    fn update_index(&mut self, IndexUpdate { number, mut serial, progress, rows }: IndexUpdate) {
         let found = self.loaded.state.indexes.get(number);
+        planted_bug!(self.faults, StepIgnoresSerial, {
+            serial = found.map_or(serial, |index| index.state.serial);
+        });
         let Some(mut index) = found.filter(|index| index.state.serial == serial).cloned() else {
             return;
         };

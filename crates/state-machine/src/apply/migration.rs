@@ -202,6 +202,7 @@ impl<S: StateStore> EntryApplier<'_, S> {
                     });
                     self.write_rows(key, Some(head), None)?;
                 }
+                planted_bug!(self.faults, CleanupNotMarked, self.written_keys.clear());
                 after.map_or(Phase::Idle, |key| Phase::Cleaning(Some(key)))
             }
             (_, phase) => phase,

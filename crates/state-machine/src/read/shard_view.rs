@@ -28,6 +28,8 @@ pub struct ShardView {
     clock: Timestamp,
     indexes: Indexes,
     has_foreign_rows: bool,
+    /// `None` before the first migration of the shard.
+    owned: Option<Slots>,
 }
 
 impl<S: StateStore> Applier<S> {
@@ -54,6 +56,7 @@ impl<S: StateStore> Applier<S> {
             indexes: state.indexes.clone(),
             has_foreign_rows: state.ownership.phase != Phase::Idle
                 || state.ownership.slots.is_some_and(|own| own != slots),
+            owned: state.ownership.slots,
         })))
     }
 }
@@ -72,6 +75,12 @@ impl ShardView {
     #[must_use]
     pub fn with_all_keys(self) -> ShardView {
         ShardView { slots: Slots::ALL, clock: Timestamp(0), ..self }
+    }
+
+    /// Only for a planted bug.
+    #[must_use]
+    pub fn without_foreign_keys(self) -> ShardView {
+        ShardView { slots: self.owned.unwrap_or(self.slots), ..self }
     }
 
     pub fn indexes(&self) -> &Indexes {
