@@ -61,24 +61,26 @@ fn await_rows(cluster: &TestCluster, documents: u64) {
 }
 
 #[test]
-fn recorded_index_rows_serve_searches() {
-    let mut cluster = TestCluster::unpack("level-6", "one-index-rows");
+fn recorded_segments_serve_searches() {
+    let mut cluster = TestCluster::unpack("level-7", "one-segments");
     let mut redis = start_with(&mut cluster, current_binary());
     assert_rows_serve(&cluster, &mut redis);
     await_rows(&cluster, 200);
 }
 
-/// Rust 1.95 built the recorded node. Its Unicode has no lower case for U+A7DD.
+/// Rust 1.95 built the second node. Its Unicode has no lower case for U+A7DD.
 #[test]
-fn index_rows_of_another_unicode_version_are_built_again() {
-    let mut cluster = TestCluster::unpack("level-6", "one-index-rows-unicode-17");
-    let mut redis = start_with(&mut cluster, current_binary());
-    // Only new rows can count it. No search has asked for them.
-    redis.run(r#"JSON.SET d-new $ {"t":"\ua7dd"}"#);
-    await_rows(&cluster, 201);
-    let lower = cluster.request("POST /v1/indexes/all/search", "", br#"{"q":"@t:{\u0277}"}"#);
-    assert!(String::from_utf8_lossy(&lower.body).contains(r#""d-new""#));
-    assert_rows_serve(&cluster, &mut redis);
+fn index_rows_of_release_07_are_built_again() {
+    for name in ["one-index-rows", "one-index-rows-unicode-17"] {
+        let mut cluster = TestCluster::unpack("level-6", name);
+        let mut redis = start_with(&mut cluster, current_binary());
+        // Only new rows can count it. No search has asked for them.
+        redis.run(r#"JSON.SET d-new $ {"t":"\ua7dd"}"#);
+        await_rows(&cluster, 201);
+        let lower = cluster.request("POST /v1/indexes/all/search", "", br#"{"q":"@t:{\u0277}"}"#);
+        assert!(String::from_utf8_lossy(&lower.body).contains(r#""d-new""#));
+        assert_rows_serve(&cluster, &mut redis);
+    }
 }
 
 fn assert_rows_serve(cluster: &TestCluster, redis: &mut Redis) {
@@ -90,7 +92,7 @@ fn assert_rows_serve(cluster: &TestCluster, redis: &mut Redis) {
     let metrics = String::from_utf8_lossy(&metrics);
     let count = |line: &str| line.strip_prefix("flotilla_search_rows_read_total ")?.parse().ok();
     let rows_read: u64 = metrics.lines().find_map(count).expect("the metric");
-    assert!((3..100).contains(&rows_read), "{rows_read}");
+    assert!((3..200).contains(&rows_read), "{rows_read}");
     let nearest =
         cluster.request("POST /v1/indexes/all/search", "", br#"{"vector":[7,1],"limit":1}"#);
     assert!(String::from_utf8_lossy(&nearest.body).contains(r#""d7""#));

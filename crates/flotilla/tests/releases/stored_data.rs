@@ -107,6 +107,11 @@ fn three_nodes_of_level_4_open_whole() {
 }
 
 #[test]
+fn node_that_has_skipped_to_level_7_opens_whole() {
+    assert_fixtures_open("level-7", &["one-skipped"]);
+}
+
+#[test]
 #[ignore = "long"]
 fn three_nodes_of_level_7_open_whole() {
     let mut cluster = TestCluster::unpack("level-7", "three-killed");

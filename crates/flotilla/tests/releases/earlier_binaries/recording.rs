@@ -85,17 +85,23 @@ fn record_documents() {
         cluster.kill_all();
         cluster
     });
-    record("level-6", "one-index-rows", || {
-        let mut cluster = TestCluster::new(1);
-        documents::fill_index(&mut cluster);
-        cluster.stop_all();
-        cluster
-    });
 }
 
 #[test]
 #[ignore = "writes to the source tree"]
 fn record_level_7() {
+    record("level-7", "one-segments", || {
+        let mut cluster = TestCluster::new(1);
+        documents::fill_index(&mut cluster);
+        cluster.stop_all();
+        cluster
+    });
+    record("level-7", "one-skipped", || {
+        let mut cluster = TestCluster::unpack("0.6.0", "one-killed");
+        cluster.start_all(current_binary());
+        cluster.kill_all();
+        cluster
+    });
     record("level-7", "three-killed", || {
         let mut cluster = write_cluster(THIS_RELEASE, "three-killed", 0);
         cluster.start_all(current_binary());
