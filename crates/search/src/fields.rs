@@ -67,7 +67,8 @@ impl<'a> Fields<'a> {
     pub(crate) fn score(&self) -> f64 {
         let own = |location| parse_weight(&self.document.shown_value(location)?);
         let read = || self.schema.score_field.as_ref().and_then(own).unwrap_or(self.schema.score);
-        *self.score.get_or_init(read)
+        // Both zeros must sort alike.
+        self.score.get_or_init(read).abs()
     }
 
     /// Adds all values. It must not be rejected.

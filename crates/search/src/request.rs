@@ -16,7 +16,8 @@ use std::time::Duration;
 
 const PAGE_DEFAULT: Range<usize> = 0..10;
 
-/// All leaders must give the words of a search one meaning, so it follows the format level.
+/// What the words of a search mean. It follows the format level, because each leader parses them.
+/// The rules for words, escapes and integers belong to the entries, and so to each leader's release.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Edition {
     /// Without [`Feature::RedisSearches`]: dialect 2 is the default, the statistics count only the

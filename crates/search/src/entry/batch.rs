@@ -7,6 +7,7 @@ use super::{Cell, Column, Entry, Shape, vector_row};
 use crate::error::shown;
 use crate::fields::Fields;
 use crate::limits::SEARCH_TERM_BYTES_MAX;
+use crate::meter::ROW_COST;
 use crate::segment::postings::Posting;
 use crate::segment::{Directory, ENTRIES_MAX, Row, Segment, Writer, varint};
 use crate::text::{for_each_word, stored_stem};
@@ -14,9 +15,10 @@ use crate::{Error, Kind, Scale, Schema};
 use flotilla_types::Key;
 
 /// A stored entry is unlisted if all uses of its terms and its vectors take more.
-const ENTRY_BYTES_MAX: usize = 512 << 10;
+const LISTED_BYTES_MAX: usize = 512 << 10;
 /// The same for one term.
 const TERM_BYTES_MAX: usize = 16 << 10;
+const MEMORY_BYTES_MAX: usize = 2 << 20;
 
 pub(crate) struct Batch<'a> {
     schema: &'a Schema,
@@ -73,6 +75,11 @@ impl<'a> Batch<'a> {
         self.entries.is_empty()
     }
 
+    /// Whether a step should take no further key.
+    pub(crate) fn is_full(&self) -> bool {
+        self.entries.len() >= ENTRIES_MAX / 8 || self.memory_bytes() >= MEMORY_BYTES_MAX
+    }
+
     pub(crate) fn memory_bytes(&self) -> usize {
         self.terms.memory_bytes() + self.cells.len() + self.other_bytes
     }
@@ -120,7 +127,7 @@ impl<'a> Batch<'a> {
     pub(crate) fn build(self) -> Built {
         let numbered = self.entries.iter().enumerate();
         let mut sorted = Vec::from_iter(numbered.filter_map(|(at, one)| Some((at, one.as_ref()?))));
-        assert!(sorted.len() <= ENTRIES_MAX, "each entry costs a part of its step");
+        assert!(sorted.len() <= ENTRIES_MAX, "no step continues with a full batch");
         sorted.sort_unstable_by_key(|(_, added)| added.key.as_bytes());
         let mut ids = vec![None; self.entries.len()];
         for (id, (entry, _)) in sorted.iter().enumerate() {
@@ -274,9 +281,11 @@ impl<'a> Batch<'a> {
     fn add_vectors(&mut self, key: &Key, field: usize, fields: &Fields) -> Result<(), TooLarge> {
         let packed = fields.vectors(field).concat();
         if !packed.is_empty() {
-            self.count_bytes(packed.len())?;
-            self.other_bytes += packed.len();
-            self.vectors.push((vector_row(field, self.segment.number, key.as_bytes()), packed));
+            let name = vector_row(field, self.segment.number, key.as_bytes());
+            let bytes = ROW_COST + name.len() + packed.len();
+            self.count_bytes(bytes)?;
+            self.other_bytes += bytes;
+            self.vectors.push((name, packed));
         }
         Ok(())
     }
@@ -294,7 +303,7 @@ impl<'a> Batch<'a> {
     fn count_bytes(&mut self, bytes: usize) -> Result<(), TooLarge> {
         self.entry_bytes += bytes;
         let fits = match self.shape.sieve {
-            None => self.entry_bytes <= ENTRY_BYTES_MAX,
+            None => self.entry_bytes <= LISTED_BYTES_MAX,
             Some(_) => self.memory_bytes() <= SEARCH_TERM_BYTES_MAX,
         };
         if fits { Ok(()) } else { Err(TooLarge) }

@@ -9,7 +9,7 @@ use crate::entry::{Batch, Built, Entry, Shape, TERM_RULES, key_of_vector_row, ve
 use crate::fields::Fields;
 use crate::meter::Meter;
 use crate::segment::postings::{self, Posting};
-use crate::segment::{Reader, Source};
+use crate::segment::{Reader, RowSource};
 use crate::stop::{Stop, Valid};
 use crate::{Error, Rows, Scale, Schema, Unreadable};
 use bytes::Bytes;

@@ -4,7 +4,7 @@
 //! mark, so no update needs to check its keys.
 
 use super::IndexRows;
-use super::changes::Changes;
+use super::changed_rows::ChangedRows;
 use super::manifest::{Manifest, encode};
 use super::merge::Merge;
 use super::policy::{self, Activity};
@@ -54,7 +54,7 @@ struct Indexer<'a> {
     work: Work,
     meters: &'a Meters,
     progress: IndexProgress,
-    changes: Changes<'a>,
+    changes: ChangedRows<'a>,
 }
 
 /// The indexes that have waited longest come first. Empty if no progress is possible.
@@ -87,7 +87,7 @@ pub fn next_updates(
             work: work_in(index.scope.database),
             meters: &meters,
             progress: old.clone(),
-            changes: Changes::new(own_rows),
+            changes: ChangedRows::new(own_rows),
         };
         let (progress, rows) = match indexer.run() {
             Ok(stays) => (stays.then_some(indexer.progress), indexer.changes.into_rows()),

@@ -1,6 +1,6 @@
 //! The rows that tie the segments of an index together: its manifest, and the home of each key.
 
-use crate::segment::{Segment, Source};
+use crate::segment::{Segment, RowSource};
 use crate::stop::{Stop, Valid};
 use borsh::{BorshDeserialize, BorshSerialize};
 use flotilla_types::index::{IndexCounts, IndexPart};
@@ -38,7 +38,7 @@ impl Manifest {
     pub(super) const ROW: [u8; 2] = [IndexPart::Manifest as u8, 0];
 
     /// It must agree with the counts in the state of its index.
-    pub(crate) fn read(source: &impl Source, counts: IndexCounts) -> Result<Manifest, Stop> {
+    pub(crate) fn read(source: &impl RowSource, counts: IndexCounts) -> Result<Manifest, Stop> {
         let manifest = match source.get(&Manifest::ROW)? {
             Some(row) => borsh::from_slice::<Manifest>(&row).ok().valid()?,
             None => Manifest::default(),
@@ -94,7 +94,7 @@ impl Home {
     }
 
     /// `None` if the key has no entry.
-    pub(crate) fn read(source: &impl Source, key: &[u8]) -> Result<Option<Home>, Stop> {
+    pub(crate) fn read(source: &impl RowSource, key: &[u8]) -> Result<Option<Home>, Stop> {
         source.get(&Home::row(key))?.map(|row| borsh::from_slice(&row).ok().valid()).transpose()
     }
 

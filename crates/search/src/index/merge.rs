@@ -4,13 +4,13 @@
 //! Entries may be deleted between two steps. So at its end, it maps the present deleted sets of its
 //! inputs to its output.
 
-use super::changes::Changes;
+use super::changed_rows::ChangedRows;
 use super::manifest::{Manifest, encode};
 use crate::entry::term::Class;
 use crate::meter::Meter;
 use crate::segment::postings::{self, Posting};
 use crate::segment::{
-    Bitmap, Directory, ENTRIES_MAX, Part, Reader, Segment, Source, Terms, Writer,
+    Bitmap, Directory, ENTRIES_MAX, Part, Reader, Segment, RowSource, Terms, Writer,
 };
 use crate::stop::{Stop, Valid};
 use crate::{Rows, Scale};
@@ -38,7 +38,13 @@ enum Stage {
     /// After so many pages, column by column.
     Cells(u32),
     Terms,
-    Done,
+}
+
+/// How a step ends.
+enum End {
+    Paused(Stage),
+    /// With the deleted ids of the output.
+    Done(Bitmap),
 }
 
 /// One step of a merge.
@@ -73,7 +79,7 @@ impl Merge {
     }
 
     /// The one in progress.
-    pub(super) fn read(changes: &Changes) -> Result<Merge, Stop> {
+    pub(super) fn read(changes: &ChangedRows) -> Result<Merge, Stop> {
         let merge = borsh::from_slice::<Merge>(&changes.get(&Merge::ROW)?.valid()?);
         merge.ok().filter(|merge| merge.output.is_valid()).valid()
     }
@@ -82,7 +88,7 @@ impl Merge {
     pub(super) fn advance(
         self,
         manifest: &mut Manifest,
-        changes: &mut Changes,
+        changes: &mut ChangedRows,
         meter: &Meter,
         rows: &dyn Rows,
     ) -> Result<(), Stop> {
@@ -97,36 +103,48 @@ impl Merge {
             meter,
             paid_bytes: self.output.bytes,
         };
-        let (stage, mut deleted) = step.run(self.stage)?;
+        let end = step.run(self.stage)?;
         let Step { writer, origins, .. } = step;
-        let (mut output, directory, new_rows) = writer.finish();
+        let (output, directory, new_rows) = writer.finish();
         drop(inputs);
         changes.add(new_rows);
-        if stage != Stage::Done {
-            manifest.merged_bytes = output.bytes;
-            changes.set(origins_row, Some(origins))?;
-            return changes
-                .set(Merge::ROW.into(), Some(encode(&Merge { output, directory, stage })));
-        }
-
-        planted_bug!(rows, MergeForgetsDeletes, deleted = deleted.cleared());
-        output.deleted = deleted.count() as u32;
-        if output.deleted > 0 {
-            changes.add(vec![(output.row(Part::Deleted, 0), deleted.encode())]);
-        }
-        for input in &manifest.segments[run.clone()] {
-            output.words = output.words.saturating_add(input.words);
-            for (own, time) in output.first_times.iter_mut().zip(input.first_times) {
-                *own = time.min(*own);
+        let (origins, merge) = match end {
+            End::Paused(stage) => {
+                manifest.merged_bytes = output.bytes;
+                (Some(origins), Some(encode(&Merge { output, directory, stage })))
             }
-            manifest.garbage.push((input.number, input.bytes));
-        }
-        manifest.segments.splice(run, [output]);
-        manifest.merging.clear();
-        manifest.merged_bytes = 0;
-        changes.set(origins_row, None)?;
-        changes.set(Merge::ROW.into(), None)
+            End::Done(mut deleted) => {
+                planted_bug!(rows, MergeForgetsDeletes, deleted = deleted.cleared());
+                replace_inputs(manifest, run, output, &deleted, changes);
+                (None, None)
+            }
+        };
+        changes.set(origins_row, origins)?;
+        changes.set(Merge::ROW.into(), merge)
     }
+}
+
+fn replace_inputs(
+    manifest: &mut Manifest,
+    run: Range<usize>,
+    mut output: Segment,
+    deleted: &Bitmap,
+    changes: &mut ChangedRows,
+) {
+    output.deleted = deleted.count() as u32;
+    if output.deleted > 0 {
+        changes.add(vec![(output.row(Part::Deleted, 0), deleted.encode())]);
+    }
+    for input in &manifest.segments[run.clone()] {
+        output.words = output.words.saturating_add(input.words);
+        for (own, time) in output.first_times.iter_mut().zip(input.first_times) {
+            *own = time.min(*own);
+        }
+        manifest.garbage.push((input.number, input.bytes));
+    }
+    manifest.segments.splice(run, [output]);
+    manifest.merging.clear();
+    manifest.merged_bytes = 0;
 }
 
 /// The positions of the inputs.
@@ -139,12 +157,10 @@ fn run_of(manifest: &Manifest) -> Result<Range<usize>, Stop> {
 }
 
 impl Step<'_> {
-    /// Returns the next stage, and after the last one the deleted ids of the output.
-    fn run(&mut self, mut stage: Stage) -> Result<(Stage, Bitmap), Stop> {
-        let unfinished = |stage| Ok((stage, Bitmap::none(0)));
+    fn run(&mut self, mut stage: Stage) -> Result<End, Stop> {
         if stage == Stage::Keys {
             if !self.merge_keys()? {
-                return unfinished(stage);
+                return Ok(End::Paused(stage));
             }
             stage = Stage::Cells(0);
         }
@@ -152,10 +168,10 @@ impl Step<'_> {
         if let Stage::Cells(pages) = stage
             && let Some(pages) = self.merge_cells(&ids, pages)?
         {
-            return unfinished(Stage::Cells(pages));
+            return Ok(End::Paused(Stage::Cells(pages)));
         }
         if !self.merge_terms(&ids)? {
-            return unfinished(Stage::Terms);
+            return Ok(End::Paused(Stage::Terms));
         }
         let mut deleted = Bitmap::none(ids.old.len());
         for (input, new_ids) in self.inputs.iter().zip(&ids.new) {
@@ -163,7 +179,7 @@ impl Step<'_> {
                 deleted.insert(id.into());
             }
         }
-        Ok((Stage::Done, deleted))
+        Ok(End::Done(deleted))
     }
 
     /// Pays for so many items and for the new rows. Returns whether the step should end.

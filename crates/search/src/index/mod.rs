@@ -6,13 +6,13 @@
 //! | Module | Content |
 //! |---|---|
 //! | `manifest` | the list of segments, and the way from a key to its entry |
-//! | `indexer`, `changes` | the next step of a shard's indexes; the rows that it changes |
+//! | `indexer`, `changed_rows` | the next step of a shard's indexes; the rows that it changes |
 //! | `updater` | replaces the entries of keys |
 //! | `policy`, `merge` | chooses segments to merge; merges them |
 //! | `audit` | verifies the invariant |
 
 mod audit;
-mod changes;
+mod changed_rows;
 mod indexer;
 mod manifest;
 mod merge;
@@ -24,7 +24,7 @@ pub use indexer::{Work, next_updates};
 pub(crate) use manifest::{Home, Manifest};
 
 use crate::rows::{self, IndexVisitor};
-use crate::segment::Source;
+use crate::segment::RowSource;
 use crate::stop::{Stop, Valid};
 use crate::{Definition, Rows, Schema};
 use bytes::Bytes;
@@ -43,7 +43,7 @@ pub(crate) struct IndexRows<'a> {
 /// A mark, and whether it is the last one in its row.
 type PlacedMark = (Mark, bool);
 
-impl Source for IndexRows<'_> {
+impl RowSource for IndexRows<'_> {
     fn get(&self, name: &[u8]) -> Result<Option<Bytes>, Stop> {
         Ok(self.rows.index_row(self.number, name)?)
     }

@@ -9,8 +9,8 @@ use crate::segment::{ENTRIES_MAX, Segment};
 use std::ops::Range;
 
 const SEGMENT_BYTES_MAX: usize = 32 << 20;
-/// A step of a merge cannot end within a term.
-const TERM_BYTES_MAX: usize = 2 << 20;
+/// Of one term, with its positions. A step of a merge cannot end within a term.
+const POSTING_BYTES_MAX: usize = 2 << 20;
 
 /// What the shard is doing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,7 +26,7 @@ fn fill_of(segment: &Segment, scale: Scale) -> f64 {
     let share = |amount: u64, limit: usize| amount as f64 / scale.of(limit) as f64;
     share(segment.live() as u64, ENTRIES_MAX)
         .max(share(segment.live_bytes(), SEGMENT_BYTES_MAX))
-        .max(share(segment.term_bytes_max.into(), TERM_BYTES_MAX))
+        .max(share(segment.term_bytes_max.into(), POSTING_BYTES_MAX))
 }
 
 /// Their positions. `None` if no merge is worth its work.

@@ -2,7 +2,7 @@
 //! new ones as one segment.
 
 use super::IndexRows;
-use super::changes::Changes;
+use super::changed_rows::ChangedRows;
 use super::manifest::{Home, Manifest, encode};
 use crate::document::Document;
 use crate::entry::term::{self, Class};
@@ -10,7 +10,7 @@ use crate::entry::{Batch, Built, Entry, Shape, vector_row};
 use crate::fields::Fields;
 use crate::meter::{Meter, ROW_COST};
 use crate::rows::{read_cost, read_document};
-use crate::segment::{Bitmap, NEVER, Part, Reader, postings};
+use crate::segment::{Bitmap, NEVER, Part, Reader, RowSource, postings};
 use crate::stop::{Stop, Valid};
 use crate::{Kind, Rows, Schema};
 use flotilla_types::index::IndexCounts;
@@ -23,7 +23,7 @@ pub(super) struct Updater<'a, 'c> {
     index: IndexRows<'a>,
     schema: &'a Schema,
     manifest: &'a mut Manifest,
-    changes: &'a mut Changes<'c>,
+    changes: &'a mut ChangedRows<'c>,
     counts: IndexCounts,
     batch: Batch<'a>,
     updated: BTreeSet<Key>,
@@ -49,7 +49,7 @@ impl<'a, 'c> Updater<'a, 'c> {
         schema: &'a Schema,
         shape: &'a Shape<'a>,
         manifest: &'a mut Manifest,
-        changes: &'a mut Changes<'c>,
+        changes: &'a mut ChangedRows<'c>,
         counts: IndexCounts,
     ) -> Updater<'a, 'c> {
         Updater {
@@ -96,17 +96,17 @@ impl<'a, 'c> Updater<'a, 'c> {
             let fields = document.as_ref().map(|document| Fields::new(self.schema, document));
             let entry = Entry { deadline: stored.head.end(), fields: fields.as_ref() };
             let memory_before = self.batch.memory_bytes();
-            self.replace(&key, old, entry)?;
+            self.replace(&key, old, entry, meter)?;
             meter.spend(self.batch.memory_bytes() - memory_before);
             meter.spend(document.as_ref().map_or(0, Document::steps));
         } else {
-            self.set_home(&key, old, None)?;
+            self.set_home(&key, old, None, meter)?;
         }
         assert!(self.updated.insert(key), "a batch has one entry for each key");
         Ok(true)
     }
 
-    fn replace(&mut self, key: &Key, old: Option<Home>, entry: Entry) -> Result<(), Stop> {
+    fn replace(&mut self, key: &Key, old: Option<Home>, entry: Entry, meter: &Meter) -> Result<(), Stop> {
         let mut digest = entry.digest();
         planted_bug!(self.index.rows, DeadlineNotIndexed, {
             digest = Entry { deadline: None, ..entry }.digest();
@@ -117,10 +117,10 @@ impl<'a, 'c> Updater<'a, 'c> {
         let words = self.batch.add(key, entry)?;
         let is_rejected = entry.fields.is_some_and(Fields::is_rejected);
         let new = Home { batch: self.manifest.next_number(), words, is_rejected, digest };
-        self.set_home(key, old, Some(new))
+        self.set_home(key, old, Some(new), meter)
     }
 
-    fn set_home(&mut self, key: &Key, old: Option<Home>, new: Option<Home>) -> Result<(), Stop> {
+    fn set_home(&mut self, key: &Key, old: Option<Home>, new: Option<Home>, meter: &Meter) -> Result<(), Stop> {
         let [old_row, new_row] = [old, new].map(|home| home.as_ref().map(encode));
         self.changes.replace(Home::row(key.as_bytes()), old_row.as_deref(), new_row);
         if let Some(new) = new {
@@ -138,7 +138,10 @@ impl<'a, 'c> Updater<'a, 'c> {
         self.retired.entry(position).or_default().push((key.clone(), old.words));
         for (field, definition) in self.schema.fields.iter().enumerate() {
             if let Kind::Vector(_) = definition.kind {
-                self.changes.set(vector_row(field, old.batch, key.as_bytes()), None)?;
+                let name = vector_row(field, old.batch, key.as_bytes());
+                let row = self.changes.get(&name)?;
+                meter.spend(ROW_COST + name.len() + row.as_ref().map_or(0, |row| row.len() / 8));
+                self.changes.replace(name, row.as_deref(), None);
             }
         }
         Ok(())

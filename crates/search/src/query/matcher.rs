@@ -84,8 +84,8 @@ impl<'a> Matcher<'a> {
     }
 
     /// All matches, and the entries that may match depending on their vectors.
-    pub(crate) fn possible_matches(&self, within: &Bitmap) -> Result<Bitmap, Stop> {
-        self.select(&self.plan.search.query.root, within, Vectors::Assumed(true))
+    pub(crate) fn possible_matches(&self) -> Result<Bitmap, Stop> {
+        self.select(&self.plan.search.query.root, &self.visible, Vectors::Assumed(true))
     }
 
     /// `distances` must have all ids of `within`.

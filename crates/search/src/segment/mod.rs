@@ -21,7 +21,7 @@ mod writer;
 
 pub(crate) use bitmap::Bitmap;
 pub(crate) use dictionary::Terms;
-pub(crate) use reader::{Reader, Source};
+pub(crate) use reader::{Reader, RowSource};
 pub(crate) use writer::{Directory, Row, Writer};
 
 use crate::Scale;

@@ -14,24 +14,24 @@ use std::ops::{ControlFlow, Range};
 const CELL_COST: usize = 1;
 
 /// The rows of an index, or of a segment in memory.
-pub(crate) trait Source {
+pub(crate) trait RowSource {
     fn get(&self, name: &[u8]) -> Result<Option<Bytes>, Stop>;
 }
 
-impl Source for BTreeMap<Vec<u8>, Bytes> {
+impl RowSource for BTreeMap<Vec<u8>, Bytes> {
     fn get(&self, name: &[u8]) -> Result<Option<Bytes>, Stop> {
         Ok(BTreeMap::get(self, name).cloned())
     }
 }
 
-impl<S: Source> Source for &S {
+impl<S: RowSource> RowSource for &S {
     fn get(&self, name: &[u8]) -> Result<Option<Bytes>, Stop> {
         S::get(self, name)
     }
 }
 
 pub(crate) struct Reader<'a> {
-    source: Box<dyn Source + 'a>,
+    source: Box<dyn RowSource + 'a>,
     segment: Segment,
     meter: &'a Meter,
     /// For each part, the number and the value of a row. The columns share one place.
@@ -39,7 +39,7 @@ pub(crate) struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    pub(crate) fn new(source: impl Source + 'a, segment: Segment, meter: &'a Meter) -> Reader<'a> {
+    pub(crate) fn new(source: impl RowSource + 'a, segment: Segment, meter: &'a Meter) -> Reader<'a> {
         Reader { source: Box::new(source), segment, meter, latest: RefCell::default() }
     }
 

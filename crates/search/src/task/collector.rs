@@ -53,12 +53,14 @@ pub(super) struct Collector<'r, 'a> {
     pub(super) goal: Goal,
     pub(super) scanned: Scanned,
     pub(super) ranking: Ranking,
+    /// Whether it has evaluated the query on any segment.
+    has_matched: bool,
 }
 
 impl<'r, 'a> Collector<'r, 'a> {
     pub(super) fn new(run: &'r Run<'a>, scan: &'r Scan, goal: Goal) -> Collector<'r, 'a> {
         let ranking = run.search.ranking().within(scan.horizon.clone());
-        Collector { run, scan, goal, scanned: Scanned::default(), ranking }
+        Collector { run, scan, goal, scanned: Scanned::default(), ranking, has_matched: false }
     }
 
     /// For a segment in memory. The work for its keys has limited its size.
@@ -101,11 +103,10 @@ impl<'r, 'a> Collector<'r, 'a> {
     /// All its ids match.
     fn next_portion(&mut self, segment: &Opened, from: Resume) -> Result<Portion, Stop> {
         let matcher = &segment.matcher;
-        let mut within = matcher.visible.clone();
+        let mut ids = self.possible_matches(segment)?;
         if let Resume::AtId(id) = from {
-            within.keep_from(id as usize);
+            ids.keep_from(id as usize);
         }
-        let mut ids = matcher.possible_matches(&within)?;
         let query = &self.run.search.query;
         if !query.distances.is_empty() && !ids.is_empty() {
             let mut portion = self.measure(segment, &ids, from)?;
@@ -123,6 +124,20 @@ impl<'r, 'a> Collector<'r, 'a> {
         }
         let next = end.map(|id| Resume::AtId(id as u32));
         Ok(Portion { ids, distances: Distances::new(), next, is_divisible: is_stored })
+    }
+
+    fn possible_matches(&mut self, segment: &Opened) -> Result<Bitmap, Stop> {
+        if let Some(ids) = segment.possible.get() {
+            return Ok(ids.clone());
+        }
+        let meter = self.run.meter;
+        let spent_before = meter.spent();
+        let ids = segment.matcher.possible_matches()?;
+        // Each step that continues in this segment repeats that work. So it gets as much again.
+        if !std::mem::replace(&mut self.has_matched, true) {
+            meter.extend(2 * (meter.spent() - spent_before));
+        }
+        Ok(segment.possible.get_or_init(|| ids).clone())
     }
 
     pub(super) fn portion_max(&self) -> usize {

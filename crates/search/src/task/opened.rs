@@ -11,6 +11,7 @@ use crate::stop::{Stop, Valid};
 use bytes::Bytes;
 use flotilla_types::index::{IndexStage, LAG_COST_MAX};
 use flotilla_types::{Key, Slot, Slots, Timestamp, planted_bug};
+use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{ControlFlow, Range};
 
@@ -36,6 +37,8 @@ pub(super) struct Opened<'a> {
     pub(super) untrusted: Bitmap,
     /// `None` in memory. Otherwise its index, and the batches in the names of its vectors.
     pub(super) stored: Option<(IndexRows<'a>, Range<u64>)>,
+    /// See [`Matcher::possible_matches`]. All portions of a step share them.
+    pub(super) possible: OnceCell<Bitmap>,
 }
 
 /// The entries with a time of this class up to `last`. Deleted ones may be missing.
@@ -171,6 +174,6 @@ impl<'a> Opened<'a> {
         };
         let (rejected, untrusted) = (take(Class::Rejected)?, take(Class::Unlisted)?);
         let matcher = Matcher::new(plan, reader, shape, visible);
-        Ok(Opened { matcher, rejected, untrusted, stored: None })
+        Ok(Opened { matcher, rejected, untrusted, stored: None, possible: OnceCell::new() })
     }
 }

@@ -30,7 +30,7 @@ struct Position {
     own_pass: Option<OwnPass>,
     /// Whether an earlier step has visited the keys outside of the stored segments.
     has_only_segments: bool,
-    place: Place,
+    stretch: Stretch,
 }
 
 #[derive(BorshSerialize, BorshDeserialize)]
@@ -40,9 +40,9 @@ enum OwnPass {
     Ranking(Statistics),
 }
 
-/// In the order of a pass.
+/// What a pass does next. It has these in their order.
 #[derive(Clone, BorshSerialize, BorshDeserialize)]
-enum Place {
+enum Stretch {
     Entries {
         segment: u32,
         from: Resume,
@@ -58,7 +58,7 @@ enum Place {
     Keys(Option<Key>),
 }
 
-struct Scanner<'r, 'a> {
+struct Walker<'r, 'a> {
     run: &'r Run<'a>,
     scan: &'r Scan,
     collector: Collector<'r, 'a>,
@@ -89,13 +89,13 @@ pub(super) fn run(run: &Run, scan: &Scan) -> Result<Answer, Stop> {
 }
 
 fn run_on(run: &Run, scan: &Scan, index: Option<IndexRows>) -> Result<Answer, Stop> {
-    let Position { own_pass, has_only_segments, place } = match &scan.from {
+    let Position { own_pass, has_only_segments, stretch } = match &scan.from {
         None => Position::first(run, scan),
         Some(Cursor::Own(bytes)) => borsh::from_slice(bytes).map_err(|_| Stop::Conflict)?,
         Some(_) => return Err(Stop::Conflict),
     };
     let stored_shape = Shape::whole(run.search.schema);
-    let mut scanner = Scanner {
+    let mut walker = Walker {
         run,
         scan,
         collector: Collector::new(run, scan, goal_of(run, scan, own_pass.as_ref())),
@@ -106,29 +106,29 @@ fn run_on(run: &Run, scan: &Scan, index: Option<IndexRows>) -> Result<Answer, St
         batch: run.batch(),
         due: Vec::new(),
     };
-    let mut next = scanner.walk(place)?;
-    if !scanner.due.is_empty() {
-        return Ok(Answer::Due(scanner.due));
+    let mut next = walker.walk(stretch)?;
+    if !walker.due.is_empty() {
+        return Ok(Answer::Due(walker.due));
     }
-    let in_memory = scanner.visit_batch()?;
+    let in_memory = walker.visit_batch()?;
     let own_pass = match own_pass {
         Some(OwnPass::Counting(mut sums)) => {
-            sums.add(&std::mem::take(&mut scanner.collector.scanned.statistics));
+            sums.add(&std::mem::take(&mut walker.collector.scanned.statistics));
             if next.is_some() {
                 Some(OwnPass::Counting(sums))
             } else {
-                next = scanner.begin_ranking(sums.clone(), in_memory)?;
+                next = walker.begin_ranking(sums.clone(), in_memory)?;
                 Some(OwnPass::Ranking(sums))
             }
         }
         other => other,
     };
-    let has_only_segments = scanner.has_only_segments;
-    let cursor = next.map(|place| {
-        let position = borsh::to_vec(&Position { own_pass, has_only_segments, place });
+    let has_only_segments = walker.has_only_segments;
+    let cursor = next.map(|stretch| {
+        let position = borsh::to_vec(&Position { own_pass, has_only_segments, stretch });
         Cursor::Own(position.expect("lengths are below 4 GiB").into())
     });
-    scanner.finish(cursor)
+    walker.finish(cursor)
 }
 
 fn goal_of(run: &Run, scan: &Scan, own_pass: Option<&OwnPass>) -> Goal {
@@ -150,26 +150,26 @@ impl Position {
     fn first(run: &Run, scan: &Scan) -> Position {
         let must_count = scan.output.is_of_only_shard() && run.search.needs_statistics();
         let own_pass = must_count.then(|| OwnPass::Counting(Statistics::default()));
-        Position { own_pass, has_only_segments: false, place: Place::FIRST }
+        Position { own_pass, has_only_segments: false, stretch: Stretch::FIRST }
     }
 }
 
-impl Place {
-    const FIRST: Place = Place::Entries { segment: 0, from: Resume::Start };
+impl Stretch {
+    const FIRST: Stretch = Stretch::Entries { segment: 0, from: Resume::Start };
 }
 
-impl<'a> Scanner<'_, 'a> {
-    /// Returns the place at which the next step begins.
-    fn walk(&mut self, mut place: Place) -> Result<Option<Place>, Stop> {
+impl<'a> Walker<'_, 'a> {
+    /// Returns the stretch with which the next step begins.
+    fn walk(&mut self, mut stretch: Stretch) -> Result<Option<Stretch>, Stop> {
         loop {
-            let next = match place {
-                Place::Entries { segment, from } => self.visit_entries(segment, from)?,
-                Place::Untrusted { segment, from } => self.read_untrusted(segment, from)?,
-                Place::Marks(from) => self.read_marked(from)?,
-                Place::Keys(after) => self.read_listed(after)?,
+            let next = match stretch {
+                Stretch::Entries { segment, from } => self.visit_entries(segment, from)?,
+                Stretch::Untrusted { segment, from } => self.read_untrusted(segment, from)?,
+                Stretch::Marks(from) => self.read_marked(from)?,
+                Stretch::Keys(after) => self.read_listed(after)?,
             };
             match next {
-                Some(next) if !self.run.meter.is_spent() && self.due.is_empty() => place = next,
+                Some(next) if !self.run.meter.is_spent() && self.due.is_empty() => stretch = next,
                 next => return Ok(next),
             }
         }
@@ -191,9 +191,9 @@ impl<'a> Scanner<'_, 'a> {
         &mut self,
         statistics: Statistics,
         in_memory: Option<Opened<'a>>,
-    ) -> Result<Option<Place>, Stop> {
+    ) -> Result<Option<Stretch>, Stop> {
         if self.scan.from.is_some() {
-            return Ok(Some(Place::FIRST));
+            return Ok(Some(Stretch::FIRST));
         }
         self.collector.goal = Goal::Hits(statistics);
         self.has_only_segments = true;
@@ -201,7 +201,7 @@ impl<'a> Scanner<'_, 'a> {
             self.collector.visit_whole(&segment)?;
         }
         self.run.meter.extend(self.run.meter.spent());
-        self.walk(Place::FIRST)
+        self.walk(Stretch::FIRST)
     }
 
     fn open(&mut self, segment: u32) -> Result<Opened<'a>, Stop> {
@@ -213,36 +213,36 @@ impl<'a> Scanner<'_, 'a> {
         index.open_segment(segment as usize, plan, self.stored_shape, meter, self.scan.requested_at)
     }
 
-    fn visit_entries(&mut self, segment: u32, from: Resume) -> Result<Option<Place>, Stop> {
+    fn visit_entries(&mut self, segment: u32, from: Resume) -> Result<Option<Stretch>, Stop> {
         if self.index.as_ref().is_none_or(|index| segment as usize >= index.segments()) {
-            return Ok((!self.has_only_segments).then(|| Place::Marks(Bytes::new())));
+            return Ok((!self.has_only_segments).then(|| Stretch::Marks(Bytes::new())));
         }
         let opened = self.open(segment)?;
         let next = match self.collector.visit(&opened, from)? {
-            Some(from) => Place::Entries { segment, from },
+            Some(from) => Stretch::Entries { segment, from },
             None if self.has_only_segments || opened.untrusted.is_empty() => {
-                Place::Entries { segment: segment + 1, from: Resume::Start }
+                Stretch::Entries { segment: segment + 1, from: Resume::Start }
             }
-            None => Place::Untrusted { segment, from: 0 },
+            None => Stretch::Untrusted { segment, from: 0 },
         };
         self.opened.insert(segment, opened);
         Ok(Some(next))
     }
 
-    fn read_untrusted(&mut self, segment: u32, from: u32) -> Result<Option<Place>, Stop> {
+    fn read_untrusted(&mut self, segment: u32, from: u32) -> Result<Option<Stretch>, Stop> {
         let opened = self.open(segment)?;
         for id in opened.untrusted.ids().skip_while(|id| *id < from as usize) {
             let key = self.run.key(&opened.matcher.reader.key(id)?)?;
             if !self.read(&key, &self.run.find(&key)?.valid()?)? {
-                return Ok(Some(Place::Untrusted { segment, from: id as u32 }));
+                return Ok(Some(Stretch::Untrusted { segment, from: id as u32 }));
             }
         }
         self.opened.insert(segment, opened);
-        Ok(Some(Place::Entries { segment: segment + 1, from: Resume::Start }))
+        Ok(Some(Stretch::Entries { segment: segment + 1, from: Resume::Start }))
     }
 
-    fn read_marked(&mut self, from: Bytes) -> Result<Option<Place>, Stop> {
-        let Some(index) = &self.index else { return Ok(Some(Place::Keys(None))) };
+    fn read_marked(&mut self, from: Bytes) -> Result<Option<Stretch>, Stop> {
+        let Some(index) = &self.index else { return Ok(Some(Stretch::Keys(None))) };
         let last_key = index.last_key;
         let names =
             Vec::from_iter(index.marked.range((Bound::Included(from), Bound::Unbounded)).cloned());
@@ -252,13 +252,13 @@ impl<'a> Scanner<'_, 'a> {
             if is_late
                 || self.run.find(&key)?.map(|one| self.read(&key, &one)).transpose()? == Some(false)
             {
-                return Ok(Some(Place::Marks(name)));
+                return Ok(Some(Stretch::Marks(name)));
             }
         }
-        Ok(last_key.map(|last| Place::Keys(Some(last.clone()))))
+        Ok(last_key.map(|last| Stretch::Keys(Some(last.clone()))))
     }
 
-    fn read_listed(&mut self, mut after: Option<Key>) -> Result<Option<Place>, Stop> {
+    fn read_listed(&mut self, mut after: Option<Key>) -> Result<Option<Stretch>, Stop> {
         let Run { task, search, rows, meter, .. } = *self.run;
         let ranges = search.schema.ranges_after(task.database, after.as_ref());
         let bytes_max = rows.scale().of(LISTED_BYTES_MAX);
@@ -266,17 +266,21 @@ impl<'a> Scanner<'_, 'a> {
             rows.list(&ranges, search.schema.value_type, bytes_max)?;
         for (key, stored) in rows {
             if !self.read(&key, &stored)? {
-                return Ok(Some(Place::Keys(after)));
+                return Ok(Some(Stretch::Keys(after)));
             }
             after = Some(key);
         }
         let Some(last) = stopped_at else { return Ok(None) };
         meter.spend(bytes_max / 2);
-        Ok(Some(Place::Keys(Some(last))))
+        Ok(Some(Stretch::Keys(Some(last))))
     }
 
     /// Adds a key to the batch. Returns false if the step should end before it.
     fn read(&mut self, key: &Key, stored: &Stored) -> Result<bool, Stop> {
+        if self.batch.is_full() {
+            self.run.meter.exhaust();
+            return Ok(false);
+        }
         let Some(mut document) = self.run.read_next(key, stored)? else { return Ok(false) };
         if let Some(purged) = document.without_fields_due_at(self.scan.requested_at) {
             let mut probe = self.run.probe();
@@ -298,7 +302,7 @@ impl<'a> Scanner<'_, 'a> {
     }
 
     fn finish(self, next: Option<Cursor>) -> Result<Answer, Stop> {
-        let Scanner { run, scan, collector: Collector { scanned, ranking, .. }, .. } = self;
+        let Walker { run, scan, collector: Collector { scanned, ranking, .. }, .. } = self;
         let mut scanned = Scanned { hits: ranking.into_candidates(), next, ..scanned };
         if scan.output.has_versions() {
             for hit in &mut scanned.hits {

@@ -3,6 +3,7 @@
 
 use super::collector::{Collector, Goal, Portion, Resume};
 use super::opened::Opened;
+use crate::Kind;
 use crate::entry::{Column, key_of_vector_row, vector_row};
 use crate::index::IndexRows;
 use crate::query::{Distances, Matcher};
@@ -89,8 +90,8 @@ impl Collector<'_, '_> {
     ) -> Result<Portion, Stop> {
         let (search, meter) = (self.run.search, self.run.meter);
         let ids_max = match (gauge.radius, search.sort_by) {
-            // Each of them may need its document, and the step cannot end before the last one.
-            (_, Some(Property::Field(_))) => NEAR_IDS_MIN,
+            // Each may need its document, and the step cannot end before the last one.
+            (_, Some(Property::Field(field))) if search.schema.fields[field].kind != Kind::Numeric => 1,
             (None, _) => self.ranking.capacity().max(NEAR_IDS_MIN),
             (Some(_), _) => usize::MAX,
         };

@@ -1,20 +1,20 @@
 //! The rows that one step changes. Its later reads see them.
 
 use super::IndexRows;
-use crate::segment::{Row, Source};
+use crate::segment::{Row, RowSource};
 use crate::stop::Stop;
 use bytes::Bytes;
 use flotilla_types::index::IndexPart;
 use std::collections::BTreeMap;
 
-pub(super) struct Changes<'a> {
+pub(super) struct ChangedRows<'a> {
     index: IndexRows<'a>,
     rows: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
     /// Of all rows of the index.
     bytes: u64,
 }
 
-impl Source for Changes<'_> {
+impl RowSource for ChangedRows<'_> {
     fn get(&self, name: &[u8]) -> Result<Option<Bytes>, Stop> {
         match self.rows.get(name) {
             Some(value) => Ok(value.clone().map(Bytes::from)),
@@ -23,9 +23,9 @@ impl Source for Changes<'_> {
     }
 }
 
-impl<'a> Changes<'a> {
-    pub(super) fn new(index: IndexRows<'a>) -> Changes<'a> {
-        Changes { index, rows: BTreeMap::new(), bytes: index.index.state.progress.counts.bytes }
+impl<'a> ChangedRows<'a> {
+    pub(super) fn new(index: IndexRows<'a>) -> ChangedRows<'a> {
+        ChangedRows { index, rows: BTreeMap::new(), bytes: index.index.state.progress.counts.bytes }
     }
 
     pub(super) fn bytes(&self) -> u64 {
@@ -46,7 +46,7 @@ impl<'a> Changes<'a> {
         Ok(())
     }
 
-    /// Like [`Changes::set`], if the present value is known.
+    /// Like [`ChangedRows::set`], if the present value is known.
     pub(super) fn replace(&mut self, name: Vec<u8>, old: Option<&[u8]>, new: Option<Vec<u8>>) {
         if old == new.as_deref() {
             return;
