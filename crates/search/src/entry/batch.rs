@@ -54,7 +54,8 @@ struct TooLarge;
 impl<'a> Batch<'a> {
     /// The segment gets the number of the batch.
     pub(crate) fn new(schema: &'a Schema, shape: &'a Shape<'a>, number: u64, scale: Scale) -> Self {
-        let segment = Segment::empty(number, scale, shape.columns.len() as u16);
+        let long_columns = shape.columns.iter().filter(|one| one.has_few_distinct_cells()).count();
+        let segment = Segment::empty(number, scale, shape.columns.len() as u16, long_columns as u8);
         let (terms, entries, cells, vectors, term) = Default::default();
         let (other_bytes, entry_bytes) = (0, 0);
         Batch {
@@ -143,7 +144,7 @@ impl<'a> Batch<'a> {
             let cell_of = |(_, Added { cell_bounds, .. }): &(_, &Added)| {
                 &self.cells[cell_bounds[column] as usize..cell_bounds[column + 1] as usize]
             };
-            for (number, page) in sorted.chunks(self.segment.cells_per_page()).enumerate() {
+            for (number, page) in sorted.chunks(self.segment.cells_per_page(column)).enumerate() {
                 writer.add_cells(column, number, &Vec::from_iter(page.iter().map(cell_of)));
             }
         }

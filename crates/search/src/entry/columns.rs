@@ -1,6 +1,8 @@
 //! The columns of a segment, and the content of their cells.
 
+use super::term;
 use crate::{Kind, Schema};
+use std::ops::Range;
 
 /// Longer values come from their documents.
 pub(super) const VALUE_BYTES_MAX: usize = 256;
@@ -12,10 +14,10 @@ const TOO_LONG: u8 = 2;
 pub(crate) enum Column {
     /// The number of words in its texts, as a big-endian u32.
     Length,
-    /// A big-endian u16.
-    Slot,
     /// The batch in the names of its vectors' rows, as a big-endian u64.
     Batch,
+    /// A big-endian u16.
+    Slot,
     /// The factor of its scores, as a big-endian f64.
     Score,
     /// All numbers or places of a field, as in their terms; or its first string.
@@ -31,6 +33,13 @@ pub(crate) enum Cell<'a> {
     TooLong,
 }
 
+impl Column {
+    /// Those with this property come first.
+    pub(super) fn has_few_distinct_cells(self) -> bool {
+        matches!(self, Column::Length | Column::Batch)
+    }
+}
+
 impl Schema {
     /// Those of a stored segment, in order.
     pub(crate) fn columns(&self) -> Vec<Column> {
@@ -39,10 +48,10 @@ impl Schema {
         if has(|kind| matches!(kind, Kind::Text { .. })) {
             columns.push(Column::Length);
         }
-        columns.push(Column::Slot);
         if has(|kind| matches!(kind, Kind::Vector(_))) {
             columns.push(Column::Batch);
         }
+        columns.push(Column::Slot);
         if self.score_field.is_some() {
             columns.push(Column::Score);
         }
@@ -69,6 +78,16 @@ impl<'a> Cell<'a> {
             [TOO_LONG] => Some(Cell::TooLong),
             _ => None,
         }
+    }
+
+    /// The cells whose values are below this one.
+    pub(crate) fn below(value: &[u8]) -> Range<Vec<u8>> {
+        vec![PRESENT]..[&[PRESENT], value].concat()
+    }
+
+    /// The cells whose values are above this one, and do not begin with it.
+    pub(crate) fn above(value: &[u8]) -> Range<Vec<u8>> {
+        term::with_prefix([&[PRESENT], value].concat()).end..vec![TOO_LONG]
     }
 
     pub(super) fn encode(&self, out: &mut Vec<u8>) {

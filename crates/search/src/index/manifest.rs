@@ -1,6 +1,6 @@
 //! The rows that tie the segments of an index together: its manifest, and the home of each key.
 
-use crate::segment::{Segment, RowSource};
+use crate::segment::{RowSource, Segment};
 use crate::stop::{Stop, Valid};
 use borsh::{BorshDeserialize, BorshSerialize};
 use flotilla_types::index::{IndexCounts, IndexPart};

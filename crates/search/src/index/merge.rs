@@ -10,7 +10,7 @@ use crate::entry::term::Class;
 use crate::meter::Meter;
 use crate::segment::postings::{self, Posting};
 use crate::segment::{
-    Bitmap, Directory, ENTRIES_MAX, Part, Reader, Segment, RowSource, Terms, Writer,
+    Bitmap, Directory, ENTRIES_MAX, Part, Reader, RowSource, Segment, Terms, Writer,
 };
 use crate::stop::{Stop, Valid};
 use crate::{Rows, Scale};
@@ -71,9 +71,9 @@ impl Merge {
 
     pub(super) fn begin(manifest: &mut Manifest, run: Range<usize>, scale: Scale) -> Merge {
         let inputs = &manifest.segments[run];
-        let Segment { first_batch, columns, .. } = inputs[0];
+        let Segment { first_batch, columns, long_columns, .. } = inputs[0];
         manifest.merging = inputs.iter().map(|input| input.number).collect();
-        let empty = Segment::empty(manifest.take_number(), scale, columns);
+        let empty = Segment::empty(manifest.take_number(), scale, columns, long_columns);
         let output = Segment { first_batch, ..empty };
         Merge { output, directory: Directory::default(), stage: Stage::Keys }
     }
@@ -255,7 +255,7 @@ impl Step<'_> {
     fn merge_cells(&mut self, ids: &IdMap, finished: u32) -> Result<Option<u32>, Stop> {
         let output = self.writer.segment;
         let pages_of = |column| {
-            let pages = ids.old.chunks(output.cells_per_page()).enumerate();
+            let pages = ids.old.chunks(output.cells_per_page(column)).enumerate();
             pages.map(move |(number, page)| (column, number, page))
         };
         let pages = (0..output.columns.into()).flat_map(pages_of);

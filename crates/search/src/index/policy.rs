@@ -77,7 +77,7 @@ mod tests {
     fn simulate(activity: Activity, mut next_batch: impl FnMut(u32) -> u32) -> (usize, f64) {
         let mut segments: Vec<Segment> = Vec::new();
         let (mut most, mut written, mut rewritten) = (0, 0, 0);
-        let with = |entries| Segment { entries, ..Segment::empty(0, Scale(0), 0) };
+        let with = |entries| Segment { entries, ..Segment::empty(0, Scale(0), 0, 0) };
         for step in 0..4_000 {
             let entries = next_batch(step);
             segments.push(with(entries));

@@ -106,7 +106,13 @@ impl<'a, 'c> Updater<'a, 'c> {
         Ok(true)
     }
 
-    fn replace(&mut self, key: &Key, old: Option<Home>, entry: Entry, meter: &Meter) -> Result<(), Stop> {
+    fn replace(
+        &mut self,
+        key: &Key,
+        old: Option<Home>,
+        entry: Entry,
+        meter: &Meter,
+    ) -> Result<(), Stop> {
         let mut digest = entry.digest();
         planted_bug!(self.index.rows, DeadlineNotIndexed, {
             digest = Entry { deadline: None, ..entry }.digest();
@@ -120,7 +126,13 @@ impl<'a, 'c> Updater<'a, 'c> {
         self.set_home(key, old, Some(new), meter)
     }
 
-    fn set_home(&mut self, key: &Key, old: Option<Home>, new: Option<Home>, meter: &Meter) -> Result<(), Stop> {
+    fn set_home(
+        &mut self,
+        key: &Key,
+        old: Option<Home>,
+        new: Option<Home>,
+        meter: &Meter,
+    ) -> Result<(), Stop> {
         let [old_row, new_row] = [old, new].map(|home| home.as_ref().map(encode));
         self.changes.replace(Home::row(key.as_bytes()), old_row.as_deref(), new_row);
         if let Some(new) = new {

@@ -17,7 +17,9 @@ use std::ops::ControlFlow;
 /// The lists that one step keeps, so that it finds those of a scored term only once.
 const KEPT_BYTES_MAX: usize = 2 << 20;
 /// So many cells cost as much as a row.
-const CELLS_PER_ROW: usize = 256;
+const CELLS_PER_ROW: usize = 128;
+/// Passing the terms of a block costs as much as so many rows.
+const ROWS_PER_BLOCK: usize = 3;
 /// So many ids of a bitmap cost one unit of work.
 const IDS_PER_UNIT: usize = 256;
 
@@ -135,9 +137,10 @@ impl<'a> Matcher<'a> {
     fn sums_of_terms(&self, ids: &Bitmap, statistics: &Statistics) -> Result<Vec<f64>, Stop> {
         let search = self.plan.search;
         let dampings = self.by_length(ids, |words| statistics.damping(words))?;
-        let ranks = ids.ranks();
+        let places = ids.places();
         let mut sums = vec![0.0; dampings.len()];
-        let mut frequencies = vec![0.0; dampings.len()];
+        // The first one takes the other ids, which saves a branch for each posting.
+        let mut frequencies = vec![0.0; 1 + dampings.len()];
         for (position, term) in search.scored_terms().enumerate() {
             let weight = product(search.query.terms[term].weight, statistics.rarity(position));
             if weight == 0.0 {
@@ -146,15 +149,11 @@ impl<'a> Matcher<'a> {
             let mut is_found = false;
             self.for_each_list(term, ids, &mut |list, weight| {
                 is_found = true;
-                postings::for_each(list, self.len(), |id, count| {
-                    if let Some(rank) = ranks.of(id) {
-                        frequencies[rank] += weight * count as f64;
-                    }
-                    Some(())
-                })
+                add_frequencies(list, weight, &places, &mut frequencies)
             })?;
             if is_found {
-                for ((sum, frequency), damping) in sums.iter_mut().zip(&frequencies).zip(&dampings)
+                for ((sum, frequency), damping) in
+                    sums.iter_mut().zip(&frequencies[1..]).zip(&dampings)
                 {
                     *sum += weight * presence(*frequency, *damping);
                 }
@@ -238,9 +237,9 @@ impl<'a> Matcher<'a> {
         let (field, selection) = (condition.fields[0], &self.plan.selections[term][0]);
         let Some(column) = self.shape.position_of(Column::Field(field)) else { return Ok(None) };
         let count = within.count();
-        let pages = self.len().div_ceil(self.reader.segment().cells_per_page());
+        let pages = self.len().div_ceil(self.reader.segment().cells_per_page(column));
         let blocks = self.reader.terms()?.blocks_in(&selection.range)?;
-        if count.min(pages) + count / CELLS_PER_ROW >= blocks {
+        if count.min(pages) + count / CELLS_PER_ROW >= ROWS_PER_BLOCK * blocks {
             return Ok(None);
         }
         let mut ids = within.cleared();
@@ -330,4 +329,21 @@ impl<'a> Matcher<'a> {
         }
         Ok(())
     }
+}
+
+fn add_frequencies(
+    list: &[u8],
+    weight: f64,
+    places: &[u32],
+    frequencies: &mut [f64],
+) -> Option<()> {
+    postings::for_each(
+        list,
+        places.len(),
+        #[inline(always)]
+        |id, count| {
+            frequencies[places[id] as usize] += weight * f64::from(count as u32);
+            Some(())
+        },
+    )
 }

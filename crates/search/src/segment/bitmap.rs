@@ -1,16 +1,12 @@
 //! Some ids of one segment, in at most 8 KiB.
 
+use std::ops::Range;
+
 /// Invariant: no bit from `len` on is set.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Bitmap {
     words: Vec<u64>,
     len: usize,
-}
-
-/// Finds the position of an id among those of a bitmap.
-pub(crate) struct Ranks<'a> {
-    words: &'a [u64],
-    before: Vec<u32>,
 }
 
 impl Bitmap {
@@ -109,10 +105,48 @@ impl Bitmap {
         })
     }
 
-    pub(crate) fn ranks(&self) -> Ranks<'_> {
-        let running =
-            |sum: &mut u32, word: &u64| Some(std::mem::replace(sum, *sum + word.count_ones()));
-        Ranks { words: &self.words, before: self.words.iter().scan(0, running).collect() }
+    /// Like [`Bitmap::ids`] within a range, but quicker. It ends with the first `None`.
+    #[inline(always)]
+    pub(crate) fn try_for_each_in(
+        &self,
+        range: Range<usize>,
+        mut visit: impl FnMut(usize) -> Option<()>,
+    ) -> Option<()> {
+        for (start, mut bits) in self.words_in(range) {
+            while bits != 0 {
+                visit(start + bits.trailing_zeros() as usize)?;
+                bits &= bits - 1;
+            }
+        }
+        Some(())
+    }
+
+    pub(crate) fn has_any_in(&self, range: Range<usize>) -> bool {
+        self.words_in(range).any(|(_, bits)| bits != 0)
+    }
+
+    /// For each id of the segment: 0 if it is not among these, and otherwise its place from 1 on.
+    pub(crate) fn places(&self) -> Vec<u32> {
+        let mut places = vec![0; self.len];
+        let mut place = 0;
+        self.try_for_each_in(0..self.len, |id| {
+            place += 1;
+            places[id] = place;
+            Some(())
+        });
+        places
+    }
+
+    /// The first id of each word, and its bits within the range.
+    #[inline(always)]
+    fn words_in(&self, range: Range<usize>) -> impl Iterator<Item = (usize, u64)> {
+        let numbers = range.start / 64..range.end.div_ceil(64);
+        self.words[numbers.clone()].iter().zip(numbers).map(move |(word, number)| {
+            let start = 64 * number;
+            let from_start = u64::MAX << range.start.saturating_sub(start);
+            let before_end = u64::MAX >> (start + 64).saturating_sub(range.end);
+            (start, word & from_start & before_end)
+        })
     }
 
     fn words_from(&mut self, id: usize) -> &mut [u64] {
@@ -127,30 +161,22 @@ impl Bitmap {
     }
 }
 
-impl Ranks<'_> {
-    /// `None` if the bitmap lacks it.
-    #[inline]
-    pub(crate) fn of(&self, id: usize) -> Option<usize> {
-        let (word, bit) = (self.words[id / 64], 1 << (id % 64));
-        let rank = || (self.before[id / 64] + (word & (bit - 1)).count_ones()) as usize;
-        (word & bit != 0).then(rank)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn cuts_and_ranks_agree_with_lists_at_the_ends_of_words() {
+    fn cuts_and_places_agree_with_lists_at_the_ends_of_words() {
         for len in [0, 1, 63, 64, 65, 128, 130] {
             for cut in 0..len + 70 {
                 let (mut below, mut from) = (Bitmap::all(len), Bitmap::all(len));
                 below.keep_below(cut);
                 from.keep_from(cut);
                 assert!(below.ids().eq(0..cut.min(len)) && from.ids().eq(cut..len));
-                let ranks = from.ranks();
-                assert!((0..len).all(|id| ranks.of(id) == id.checked_sub(cut)));
+                let places = (0..len).map(|id| (id + 1).saturating_sub(cut) as u32);
+                assert!(from.places().into_iter().eq(places));
+                assert_eq!(from.has_any_in(0..len / 2), cut < len / 2);
+                assert_eq!(below.has_any_in(len / 2..len), cut.min(len) > len / 2);
                 assert_eq!(Bitmap::decode(len, &from.encode()), Some(from));
             }
             assert_eq!(Bitmap::decode(len, &Bitmap::all(len + 1).encode()), None);

@@ -3,6 +3,7 @@
 
 use super::strings::Strings;
 use bytes::Bytes;
+use std::ops::Range;
 
 pub(crate) struct Page {
     code_bytes: usize,
@@ -47,8 +48,13 @@ impl Page {
         &self.distinct
     }
 
+    /// Those of the cells in the range.
+    pub(super) fn codes_of(&self, cells: &Range<Vec<u8>>) -> Option<Range<usize>> {
+        Some(self.distinct.count_below(&cells.start)?..self.distinct.count_below(&cells.end)?)
+    }
+
     /// The position must be in the page.
-    #[inline]
+    #[inline(always)]
     pub(super) fn code(&self, position: usize) -> usize {
         match self.code_bytes {
             0 => 0,

@@ -39,6 +39,8 @@ const CHUNK_BYTES: usize = 16 << 10;
 const INLINE_BYTES_MAX: usize = 16;
 const KEYS_PER_PAGE: usize = 128;
 const CELLS_PER_PAGE: usize = 1_024;
+/// For a column with few distinct cells. Each score needs one, so a search should read few rows.
+const CELLS_PER_LONG_PAGE: usize = 16 << 10;
 /// No entry has such a time.
 pub(crate) const NEVER: Timestamp = Timestamp(u64::MAX);
 
@@ -50,6 +52,8 @@ pub(crate) struct Segment {
     pub(crate) first_batch: u64,
     pub(crate) scale: Scale,
     pub(crate) columns: u16,
+    /// So many of the first columns have long pages.
+    pub(crate) long_columns: u8,
     /// With the deleted ones.
     pub(crate) entries: u32,
     pub(crate) deleted: u32,
@@ -100,12 +104,13 @@ impl Part {
 }
 
 impl Segment {
-    pub(crate) fn empty(number: u64, scale: Scale, columns: u16) -> Segment {
+    pub(crate) fn empty(number: u64, scale: Scale, columns: u16, long_columns: u8) -> Segment {
         Segment {
             number,
             first_batch: number,
             scale,
             columns,
+            long_columns,
             entries: 0,
             deleted: 0,
             words: 0,
@@ -157,8 +162,9 @@ impl Segment {
         self.scale.of(KEYS_PER_PAGE)
     }
 
-    pub(crate) fn cells_per_page(&self) -> usize {
-        self.scale.of(CELLS_PER_PAGE)
+    pub(crate) fn cells_per_page(&self, column: usize) -> usize {
+        let is_long = column < self.long_columns.into();
+        self.scale.of(if is_long { CELLS_PER_LONG_PAGE } else { CELLS_PER_PAGE })
     }
 
     fn chunk_bytes(&self) -> usize {

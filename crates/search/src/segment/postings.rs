@@ -40,7 +40,7 @@ pub(crate) fn encode(postings: &[Posting], len: usize, out: &mut Vec<u8>) {
 }
 
 /// Visits each id with its count. `None` if the list is invalid, or if `visit` returns that.
-#[inline]
+#[inline(always)]
 pub(crate) fn for_each(
     mut list: &[u8],
     len: usize,
@@ -49,17 +49,22 @@ pub(crate) fn for_each(
     let head = varint::take(&mut list)?;
     let (mut ids, mut counts) = list.split_at_checked(head / 2)?;
     let has_counts = !counts.is_empty();
-    let mut visit = |id| visit(id, if has_counts { varint::take(&mut counts)? } else { 1 });
     if head % 2 == 1 {
-        return Bitmap::decode(len, ids)?.ids().try_for_each(visit);
+        let visit_id = |id| visit(id, take_count(&mut counts, has_counts)?);
+        return Bitmap::decode(len, ids)?.try_for_each_in(0..len, visit_id);
     }
     let mut next = 0;
     while !ids.is_empty() {
         let id = Some(next + varint::take(&mut ids)?).filter(|id| *id < len)?;
-        visit(id)?;
+        visit(id, take_count(&mut counts, has_counts)?)?;
         next = id + 1;
     }
     Some(())
+}
+
+#[inline(always)]
+fn take_count(counts: &mut &[u8], has_counts: bool) -> Option<usize> {
+    if has_counts { varint::take(counts) } else { Some(1) }
 }
 
 /// Like [`for_each`], with the positions of the same term.

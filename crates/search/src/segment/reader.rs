@@ -39,7 +39,11 @@ pub(crate) struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    pub(crate) fn new(source: impl RowSource + 'a, segment: Segment, meter: &'a Meter) -> Reader<'a> {
+    pub(crate) fn new(
+        source: impl RowSource + 'a,
+        segment: Segment,
+        meter: &'a Meter,
+    ) -> Reader<'a> {
         Reader { source: Box::new(source), segment, meter, latest: RefCell::default() }
     }
 
@@ -130,25 +134,48 @@ impl<'a> Reader<'a> {
     }
 
     /// Visits the cells of these ids, in order. Returns the id at which `visit` has stopped.
-    #[inline]
     pub(crate) fn for_each_cell(
         &self,
         column: usize,
         ids: &Bitmap,
+        visit: impl FnMut(usize, &[u8]) -> Result<ControlFlow<()>, Stop>,
+    ) -> Result<Option<usize>, Stop> {
+        self.for_each_cell_except(column, ids, Range::default, visit)
+    }
+
+    /// Like [`Reader::for_each_cell`]. Before each page, `needless` names the cells to leave out.
+    pub(crate) fn for_each_cell_except(
+        &self,
+        column: usize,
+        ids: &Bitmap,
+        needless: impl Fn() -> Range<Vec<u8>>,
         mut visit: impl FnMut(usize, &[u8]) -> Result<ControlFlow<()>, Stop>,
     ) -> Result<Option<usize>, Stop> {
-        let mut ids = ids.ids().peekable();
-        while let Some(first) = ids.peek() {
-            let (page, range) = self.page_of(column, *first)?;
-            while let Some(id) = ids.next_if(|id| *id < range.end) {
-                self.meter.spend(CELL_COST);
-                let cell = page.distinct().get(page.code(id - range.start)).valid()?;
-                if visit(id, cell)?.is_break() {
-                    return Ok(Some(id));
+        let mut end = Ok(None);
+        for range in self.pages_with(column, ids) {
+            let (page, _) = self.page_of(column, range.start)?;
+            let needless = page.codes_of(&needless()).valid()?;
+            let mut visit_id = |id| {
+                let code = page.code(id - range.start);
+                if needless.contains(&code) {
+                    return Ok(ControlFlow::Continue(()));
                 }
+                self.meter.spend(CELL_COST);
+                visit(id, page.distinct().get(code).valid()?)
+            };
+            let completed = ids.try_for_each_in(range.clone(), |id| {
+                end = match visit_id(id) {
+                    Ok(ControlFlow::Continue(())) => return Some(()),
+                    Ok(ControlFlow::Break(())) => Ok(Some(id)),
+                    Err(stop) => Err(stop),
+                };
+                None
+            });
+            if completed.is_none() {
+                break;
             }
         }
-        Ok(None)
+        end
     }
 
     /// A number for each of these ids, in order. `decode` runs once for each distinct cell of a
@@ -160,28 +187,34 @@ impl<'a> Reader<'a> {
         decode: impl Fn(&[u8]) -> Option<f64>,
     ) -> Result<Vec<f64>, Stop> {
         let mut numbers = Vec::with_capacity(ids.count());
-        let mut decoded = Vec::new();
-        let mut ids = ids.ids().peekable();
-        while let Some(first) = ids.peek() {
-            let (page, range) = self.page_of(column, *first)?;
-            decoded.clear();
-            decoded.resize(page.distinct().len(), f64::NAN);
-            while let Some(id) = ids.next_if(|id| *id < range.end) {
+        for range in self.pages_with(column, ids) {
+            let (page, _) = self.page_of(column, range.start)?;
+            let mut decoded = vec![f64::NAN; page.distinct().len()];
+            let add = |id| {
                 let code = page.code(id - range.start);
-                let number = decoded.get_mut(code).valid()?;
+                let number = decoded.get_mut(code)?;
                 if number.is_nan() {
-                    *number = page.distinct().get(code).and_then(&decode).valid()?;
+                    *number = decode(page.distinct().get(code)?)?;
                 }
                 numbers.push(*number);
-            }
+                Some(())
+            };
+            ids.try_for_each_in(range.clone(), add).valid()?;
         }
         self.meter.spend(CELL_COST * numbers.len());
         Ok(numbers)
     }
 
+    /// All ids of each page that has any of these.
+    fn pages_with(&self, column: usize, ids: &Bitmap) -> impl Iterator<Item = Range<usize>> {
+        let (len, per_page) = (self.segment.len(), self.segment.cells_per_page(column));
+        let pages = (0..len).step_by(per_page).map(move |start| start..len.min(start + per_page));
+        pages.filter(|page| ids.has_any_in(page.clone()))
+    }
+
     /// The page with this id, and all its ids.
     fn page_of(&self, column: usize, id: usize) -> Result<(Page, Range<usize>), Stop> {
-        let per_page = self.segment.cells_per_page();
+        let per_page = self.segment.cells_per_page(column);
         let number = id / per_page;
         let ids = number * per_page..self.segment.len().min((number + 1) * per_page);
         let page = Page::decode(&self.row(Part::Column(column), number)?, ids.len()).valid()?;

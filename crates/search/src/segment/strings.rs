@@ -45,10 +45,19 @@ impl Strings {
 
     /// How many of the strings are not above `wanted`. They must be in order.
     pub(super) fn count_up_to(&self, wanted: &[u8]) -> Option<usize> {
+        self.partition_point(|own| own <= wanted)
+    }
+
+    /// Like [`Strings::count_up_to`], without `wanted` itself.
+    pub(super) fn count_below(&self, wanted: &[u8]) -> Option<usize> {
+        self.partition_point(|own| own < wanted)
+    }
+
+    fn partition_point(&self, is_before: impl Fn(&[u8]) -> bool) -> Option<usize> {
         let (mut low, mut high) = (0, self.len());
         while low < high {
             let middle = low.midpoint(high);
-            if self.get(middle)? <= wanted {
+            if is_before(self.get(middle)?) {
                 low = middle + 1;
             } else {
                 high = middle;

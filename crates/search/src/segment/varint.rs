@@ -11,23 +11,26 @@ pub(crate) fn push(out: &mut Vec<u8>, mut number: usize) {
 /// `None` unless a number of at most 35 bits comes next.
 #[inline(always)]
 pub(crate) fn take(bytes: &mut &[u8]) -> Option<usize> {
-    let mut number = 0;
-    for group in 0..5 {
-        let byte = *bytes.split_off_first()?;
-        number |= usize::from(byte & 127) << (7 * group);
-        if byte < 128 {
-            return Some(number);
-        }
+    let mut byte = *bytes.split_off_first()?;
+    let mut number = usize::from(byte & 127);
+    let mut shift = 7;
+    while byte >= 128 {
+        byte = *bytes.split_off_first().filter(|_| shift < 35)?;
+        number |= usize::from(byte & 127) << shift;
+        shift += 7;
     }
-    None
+    Some(number)
 }
 
 /// The bytes of the next `count` numbers.
-#[inline]
-pub(crate) fn take_many<'a>(bytes: &mut &'a [u8], count: usize) -> Option<&'a [u8]> {
-    let mut ends = bytes.iter().enumerate().filter(|(_, byte)| **byte < 128);
-    let (last, _) = ends.nth(count.checked_sub(1)?)?;
-    bytes.split_off(..=last)
+#[inline(always)]
+pub(crate) fn take_many<'a>(bytes: &mut &'a [u8], mut count: usize) -> Option<&'a [u8]> {
+    let mut length = 0;
+    while count > 0 {
+        count -= usize::from(*bytes.get(length)? < 128);
+        length += 1;
+    }
+    bytes.split_off(..length)
 }
 
 /// How many numbers the bytes contain.

@@ -12,8 +12,9 @@ use crate::segment::Bitmap;
 use crate::stop::{Stop, Valid};
 use crate::{Hit, Kind, SortValue};
 use flotilla_types::Version;
+use std::cell::RefCell;
 use std::cmp::Ordering;
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Range};
 
 /// A match that can be on the page. It has the parts of a hit that are known so far.
 #[derive(Default)]
@@ -99,14 +100,17 @@ impl Collector<'_, '_> {
             best.truncate(capacity);
             score
         };
-        for (score, id) in self.scores(segment, ids)?.into_iter().zip(ids.ids()) {
+        let mut scores = self.scores(segment, ids)?.into_iter();
+        ids.try_for_each_in(0..segment.matcher.reader.segment().len(), |id| {
+            let score = scores.next()?;
             if score >= lowest {
                 best.push((score, id));
                 if best.len() == 2 * capacity {
                     lowest = trim(&mut best).next_up();
                 }
             }
-        }
+            Some(())
+        });
         if best.len() > capacity {
             trim(&mut best);
         }
@@ -122,8 +126,8 @@ impl Collector<'_, '_> {
     ) -> Result<Vec<Candidate>, Stop> {
         let (run, matcher) = (self.run, &segment.matcher);
         let bytes_max = run.search.sort_bytes_max(field);
-        let mut best = self.best(bytes_max);
-        let mut visit = |id: usize, cell: Cell| {
+        let best = RefCell::new(self.best(bytes_max));
+        let visit = |id: usize, cell: Cell| {
             let own;
             let bytes = match cell {
                 Cell::Missing => None,
@@ -142,7 +146,7 @@ impl Collector<'_, '_> {
                     own.as_deref()
                 }
             };
-            best.offer(id, bytes.map(|bytes| &bytes[..bytes.len().min(bytes_max)]));
+            best.borrow_mut().offer(id, bytes.map(|bytes| &bytes[..bytes.len().min(bytes_max)]));
             Ok(ControlFlow::Continue(()))
         };
         // The cell of a place lacks its text, by which it is sorted.
@@ -152,7 +156,9 @@ impl Collector<'_, '_> {
         if let Some(column) = matcher.shape.position_of(Column::SortValue(field)).or(stored_column)
         {
             let visit_cell = |id, cell: &[u8]| visit(id, Cell::decode(cell).valid()?);
-            stopped_at = matcher.reader.for_each_cell(column, &portion.ids, visit_cell)?;
+            let needless = || best.borrow().needless_cells();
+            stopped_at =
+                matcher.reader.for_each_cell_except(column, &portion.ids, needless, visit_cell)?;
         } else {
             for id in portion.ids.ids() {
                 if visit(id, Cell::TooLong)?.is_break() {
@@ -165,6 +171,7 @@ impl Collector<'_, '_> {
             portion.ids.keep_below(id);
             portion.next = Some(Resume::AtId(id as u32));
         }
+        let mut best = best.into_inner();
         best.trim();
         Ok(best.candidates)
     }
@@ -202,6 +209,14 @@ fn compare(a: Option<&[u8]>, b: Option<&[u8]>, is_descending: bool) -> Ordering 
 }
 
 impl Best {
+    fn needless_cells(&self) -> Range<Vec<u8>> {
+        match &self.last {
+            Some((Some(last), _)) if self.is_descending => Cell::below(last),
+            Some((Some(last), _)) => Cell::above(last),
+            _ => Range::default(),
+        }
+    }
+
     /// Ids must arrive in order.
     #[inline]
     fn offer(&mut self, id: usize, bytes: Option<&[u8]>) {

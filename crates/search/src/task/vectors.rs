@@ -91,7 +91,11 @@ impl Collector<'_, '_> {
         let (search, meter) = (self.run.search, self.run.meter);
         let ids_max = match (gauge.radius, search.sort_by) {
             // Each may need its document, and the step cannot end before the last one.
-            (_, Some(Property::Field(field))) if search.schema.fields[field].kind != Kind::Numeric => 1,
+            (_, Some(Property::Field(field)))
+                if search.schema.fields[field].kind != Kind::Numeric =>
+            {
+                1
+            }
             (None, _) => self.ranking.capacity().max(NEAR_IDS_MIN),
             (Some(_), _) => usize::MAX,
         };

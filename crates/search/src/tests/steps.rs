@@ -217,25 +217,29 @@ fn steps_of(index: &Index, shard: &MemoryShard, search: &str) -> Vec<Scanned> {
 fn many_marks_during_a_backfill_overfill_no_batch() {
     let mut index = Index::of_hashes("SCHEMA t TAG", &["HSET z t x"]);
     let value = index.shards[0].keys.pop_first().unwrap().1;
-    let key = |first: u8, number: u16| Key::new([&[first][..], &number.to_be_bytes()].concat()).unwrap();
+    let key =
+        |first: u8, number: u16| Key::new([&[first][..], &number.to_be_bytes()].concat()).unwrap();
     let mut shard = MemoryShard::of((0..60_000).map(|n| (key(b'b', n), value.clone())).collect());
     shard.add_index(&index.definition);
     shard.step(crate::Work::All);
     (0..31_000).for_each(|n| shard.write(key(b'a', n), Some(value.clone())));
     let steps = steps_of(&index, &shard, "@t:{x} NOCONTENT");
     assert_eq!(steps.iter().map(|step| step.matches).sum::<u64>(), 91_000);
-    assert!(steps.iter().all(|step| step.matches < 12_000));
+    assert!(steps.iter().all(|step| step.matches < 16_000));
 }
 
 #[test]
 fn costly_filter_leaves_its_step_time_for_vectors_and_documents() {
     let document = format!(r#"{{"t":"{}","v":[1]}}"#, "hello ".repeat(100));
-    let schema = "SCHEMA $.t AS t TEXT $.v AS v VECTOR FLAT 6 TYPE FLOAT32 DIM 1 DISTANCE_METRIC L2";
+    let schema =
+        "SCHEMA $.t AS t TEXT $.v AS v VECTOR FLAT 6 TYPE FLOAT32 DIM 1 DISTANCE_METRIC L2";
     let index = Index::of_documents(schema, &vec![document; 60]);
     let shard = index.with_index(&index.shards[0], Scale(0));
     let shard = MemoryShard { scale: Scale(5), ..shard };
     let phrase = format!("\"{}\"", "hello ".repeat(20));
-    for (rest, options) in [("", "SORTBY t"), ("=>[KNN 3 @v $v]", ""), (" @v:[VECTOR_RANGE 9 $v]", "")] {
+    for (rest, options) in
+        [("", "SORTBY t"), ("=>[KNN 3 @v $v]", ""), (" @v:[VECTOR_RANGE 9 $v]", "")]
+    {
         let search = format!("'{phrase}{rest}' PARAMS 2 v {} NOCONTENT {options}", blob(&[0.0]));
         assert!(steps_of(&index, &shard, &search).len() < 6, "{search}");
     }
@@ -251,7 +255,9 @@ fn rows_of_many_vectors_with_long_keys_count_for_a_step() {
     for value in [Some(value), None] {
         (0..100).for_each(|n| shard.write(Key::new(format!("{n:04000}")).unwrap(), value.clone()));
         while let Some(update) = crate::next_updates(&shard, &|_| crate::Work::All).unwrap().pop() {
-            let bytes_of = |(name, value): &(Vec<u8>, Option<Vec<u8>>)| name.len() + value.as_ref().map_or(0, Vec::len);
+            let bytes_of = |(name, value): &(Vec<u8>, Option<Vec<u8>>)| {
+                name.len() + value.as_ref().map_or(0, Vec::len)
+            };
             assert!(update.rows.iter().map(bytes_of).sum::<usize>() < 3 << 20);
             shard.step(crate::Work::All);
         }
