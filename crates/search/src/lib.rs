@@ -10,7 +10,7 @@
 //! | `schema`, `request` | `FT.CREATE`; the options of `FT.SEARCH` |
 //! | `query` | the query language, and the one function that decides which entries match |
 //! | `document`, `hash`, `fields` | a stored value; the pages of a hash; the values of its fields |
-//! | `text`, `number`, `place`, `vector` | words and their stems; exact numbers; two kinds of distances |
+//! | `text`, `number`, `place`, `vector` | words and stems; exact numbers; two kinds of distances |
 //! | `entry`, `segment` | what an index knows of a key; the rows of many entries |
 //! | `definition`, `index` | the row that defines an index; keeps its segments up to date |
 //! | `score`, `ranking`, `content` | BM25; sorting and paging; the values in a reply |
