@@ -31,6 +31,7 @@ const GUESSES_AT_ONCE: u32 = 10;
 const GUESS_INTERVAL: Duration = Duration::from_secs(1);
 /// The same wrong password again is no guess, but its client must not spin.
 const REPEAT_DELAY: Duration = Duration::from_millis(500);
+/// For a turn. The hash itself has no limit, so that a busy machine still lets its clients in.
 const WAIT_MAX: Duration = Duration::from_secs(10);
 /// A full table is emptied. Each entry has 64 bytes.
 const REMEMBERED_MAX: usize = 8192;
@@ -133,12 +134,12 @@ impl PasswordChecker {
     /// Finds out whether the password is right.
     ///
     /// # Errors
-    /// If that takes too long.
+    /// If too many other checks come first.
     pub async fn check(&self, login: &PasswordLogin) -> Result<(), CheckError> {
         match self.recall(login, Some(login.address)) {
             Some(hash) if login.is_right(hash) => {}
             Some(_) => sleep(REPEAT_DELAY).await,
-            None => timeout(WAIT_MAX, self.check_new(login)).await.or(Err(CheckError::Busy))??,
+            None => self.check_new(login).await?,
         }
         Ok(())
     }
@@ -152,8 +153,8 @@ impl PasswordChecker {
         Ok(hash_in_background(digest, salt, turn).await?.0)
     }
 
-    async fn check_new(&self, login: &PasswordLogin) -> io::Result<()> {
-        let mut paid_until = self.queue_of(login.address).lock_owned().await;
+    async fn check_new(&self, login: &PasswordLogin) -> Result<(), CheckError> {
+        let mut paid_until = wait_for_turn(self.queue_of(login.address)).await?;
         // The other connections of a pool have waited for the first one.
         if self.recall(login, Some(login.address)).is_some() {
             return Ok(());
@@ -173,11 +174,11 @@ impl PasswordChecker {
         Ok(())
     }
 
-    async fn find_hash(&self, login: &PasswordLogin) -> io::Result<TokenHash> {
+    async fn find_hash(&self, login: &PasswordLogin) -> Result<TokenHash, CheckError> {
         if let Some(hash) = self.recall(login, None) {
             return Ok(hash);
         }
-        let turn = Arc::clone(&self.hashing).lock_owned().await;
+        let turn = wait_for_turn(Arc::clone(&self.hashing)).await?;
         // After a start, many addresses bring the same password at once.
         if let Some(hash) = self.recall(login, None) {
             return Ok(hash);
@@ -211,6 +212,10 @@ impl PasswordChecker {
         }
         table.insert(fingerprint, hash);
     }
+}
+
+async fn wait_for_turn<T>(queue: Arc<Queue<T>>) -> Result<OwnedMutexGuard<T>, CheckError> {
+    timeout(WAIT_MAX, queue.lock_owned()).await.or(Err(CheckError::Busy))
 }
 
 /// The thread keeps the turn, so it ends before the next one begins, even if its caller has left.

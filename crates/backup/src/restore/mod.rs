@@ -118,7 +118,7 @@ impl RestoreArgs {
             () = interruption.notified() => Err(anyhow!("interrupted")),
             result = self.restore(nodes, can_repeat, &has_sent) => result,
         };
-        let (restored, StoredSettings { limits, users }) = result.map_err(|error| match error.downcast_ref() {
+        let (restored, stored) = result.map_err(|error| match error.downcast_ref() {
             Some(ClientError::Refused(response)) if matches!(response.status, 401 | 403 | 409) => {
                 error
             }
@@ -128,6 +128,7 @@ impl RestoreArgs {
                  the same backup"
             ),
         })?;
+        let StoredSettings { limits, users } = stored;
         if self.archive.users {
             self.restore_users(users, limits.as_ref())
                 .await

@@ -34,9 +34,9 @@ pub fn parse_commands(text: &str) -> Result<Vec<CommandRule>, String> {
 /// The first rule is always one for all commands.
 fn add_command(rules: &mut Vec<CommandRule>, new: &CommandRule) -> Result<(), String> {
     rules.retain(|old| new.target != ALL && old.target != new.target);
-    let changes_nothing = matches!(&rules[..], [only] if only.is_allowed == new.is_allowed);
-    if !changes_nothing {
-        rules.push(new.clone());
+    rules.push(new.clone());
+    while matches!(&rules[..], [all, next, ..] if all.is_allowed == next.is_allowed) {
+        rules.remove(1);
     }
     if rules.len() > COMMAND_RULES_MAX {
         return Err(format!("a user can have up to {COMMAND_RULES_MAX} rules for commands"));
