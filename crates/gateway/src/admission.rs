@@ -11,7 +11,7 @@
 //! A check and its addition are not one atomic step. Each thread can therefore exceed a limit by
 //! one piece of a body.
 
-use crate::DatabaseLanes;
+use crate::{DatabaseLanes, PoolQueue};
 use flotilla_protocol::request::{Failure, FailureReason, LARGE_REQUEST_BYTES};
 use flotilla_types::{Permit, Pool, PoolId, Pools, SMALL_BYTES_MAX};
 use std::sync::Arc;
@@ -40,6 +40,8 @@ pub struct Admission {
     connections: Arc<()>,
     receive_buffers: Pool,
     pub lanes: DatabaseLanes,
+    /// The hashes whose pages searches fetch from other shards.
+    pub fetched_hashes: PoolQueue,
 }
 
 #[derive(Debug)]
@@ -89,7 +91,8 @@ impl Admission {
     pub fn new(limits: AdmissionLimits) -> Arc<Admission> {
         let small = limits.pools[PoolId::SmallRequests].clone();
         let large = limits.pools[PoolId::LargeRequests].clone();
-        let waiters_max = (small.bytes_max() + large.bytes_max()) / WAITER_BYTES;
+        let share_bytes = small.bytes_max().saturating_add(large.bytes_max());
+        let waiters_max = share_bytes / WAITER_BYTES;
         let requests = Arc::new(Requests {
             count_max: limits.requests_max,
             small,
@@ -103,6 +106,7 @@ impl Admission {
         });
         Arc::new(Admission {
             lanes: DatabaseLanes::new(requests.small.bytes_max() / 4),
+            fetched_hashes: PoolQueue::new(Pool::new(share_bytes)),
             receive_buffers: limits.pools[PoolId::ReceiveBuffers].clone(),
             requests,
             connections: Arc::default(),

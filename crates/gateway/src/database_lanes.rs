@@ -1,6 +1,7 @@
-//! The writers of a database with a limit may wait long at their shards, and keep their memory
-//! meanwhile. So once the running requests of such a database have their part of it, the node waits
-//! before it reads further ones. Incomplete requests do not count, so a slow client stops no other.
+//! The writers of a database with a limit or a lagging index may wait long at their shards, and
+//! keep their memory meanwhile. So once the running requests of such a database have their part of
+//! it, the node waits before it reads further ones. Incomplete requests do not count, so a slow
+//! client stops no other.
 
 use crate::{Gateway, timeout_at, yield_once};
 use flotilla_types::{Permit, Pool, Space};
@@ -33,8 +34,11 @@ impl DatabaseLanes {
     /// `None` if a request of this size needs none.
     #[inline]
     pub fn of(&self, database: Space, bytes: usize, node: &dyn Gateway) -> Option<&Lane> {
-        (bytes >= COUNTED_BYTES_MIN && node.limit_of(database).is_some())
-            .then(|| &self.0[database.index()])
+        let may_wait = || {
+            node.limit_of(database).is_some()
+                || node.has_lagging_index(&|scope| scope.database == database)
+        };
+        (bytes >= COUNTED_BYTES_MIN && may_wait()).then(|| &self.0[database.index()])
     }
 }
 

@@ -43,6 +43,7 @@ use flotilla_protocol::keyspace::SlotMap;
 use flotilla_protocol::recipient::Recipient;
 use flotilla_protocol::request::{Formats, Reply, Request};
 use flotilla_protocol::terms::PackedTerms;
+use flotilla_types::index::IndexScope;
 use flotilla_types::{
     ClusterId, EventClasses, Feature, GroupId, Instant, NodeId, PlantedFault, ShardId, Space,
     Timestamp,
@@ -130,6 +131,11 @@ pub trait Gateway {
     /// `None` unless the database is a cache or has a quota.
     fn limit_of(&self, _database: Space) -> Option<Limit> {
         None
+    }
+
+    /// Whether one of these indexes lags so much in a replica here that its writers may wait.
+    fn has_lagging_index(&self, _is_concerned: &dyn Fn(&IndexScope) -> bool) -> bool {
+        false
     }
 
     /// Whether a split or a merge is planned or in progress.

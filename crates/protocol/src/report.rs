@@ -5,7 +5,7 @@
 use crate::copies::WaitingCopy;
 use crate::databases::UsageReport;
 use crate::probes::Probes;
-use crate::status::IndexReport;
+use crate::status::{IndexHalt, IndexReport};
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use flotilla_types::wire::{DecodeError, decode_with_format, encode_with_format};
@@ -37,6 +37,8 @@ const FORMAT_WITH_COPIES: u8 = 16;
 const FORMAT_WITH_INDEXES: u8 = 17;
 /// Precedes [`Report::sentinel`], which a report of another format follows.
 const FORMAT_WITH_SENTINEL: u8 = 18;
+/// [`FORMAT_WITH_INDEXES`], with the halt of each index after them. Not at level 6.
+const FORMAT_WITH_HALTS: u8 = 19;
 
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Report {
@@ -346,10 +348,22 @@ impl Report {
         if self.indexes.is_empty() {
             return rest;
         }
+        let halts = Vec::from_iter(self.indexes.values().map(|usage| usage.halt));
+        if halts.iter().any(Option::is_some) {
+            return encode_with_format(FORMAT_WITH_HALTS, &(&self.indexes, halts, rest));
+        }
         encode_with_format(FORMAT_WITH_INDEXES, &(&self.indexes, rest))
     }
 
     fn decode_without_sentinel(bytes: Bytes) -> Result<Report, DecodeError> {
+        if bytes.first() == Some(&FORMAT_WITH_HALTS) {
+            let (mut indexes, halts, rest): (IndexReport, Vec<Option<IndexHalt>>, _) =
+                decode_with_format(FORMAT_WITH_HALTS, "report", bytes)?;
+            for (usage, halt) in indexes.values_mut().zip(halts) {
+                usage.halt = halt;
+            }
+            return Ok(Report { indexes, ..Report::decode_without_indexes(rest)? });
+        }
         if bytes.first() != Some(&FORMAT_WITH_INDEXES) {
             return Report::decode_without_indexes(bytes);
         }
@@ -527,6 +541,21 @@ mod tests {
         let expected = Bytes::from([&[11][..], &report_with(7).encode()[1..], list].concat());
         assert_eq!(report.encode(), expected);
         assert_eq!(Report::decode(expected), Ok(report));
+    }
+
+    #[test]
+    fn halts_follow_the_indexes_only_if_there_are_any() {
+        let with = |halt| {
+            let usage = crate::status::IndexUsage { halt, ..Default::default() };
+            let indexes = [((flotilla_types::Space::DEFAULT, "i".into()), usage)].into();
+            Report { indexes, ..report_with(0) }
+        };
+        let usual = with(None).encode();
+        assert_eq!(usual[0], 17);
+        let (indexes, rest) = usual[1..].split_at(4 + 1 + 5 + 6 * 8);
+        let expected = Bytes::from([&[19][..], indexes, b"\x01\0\0\0\x01\x01", rest].concat());
+        assert_eq!(with(Some(IndexHalt::Quota)).encode(), expected);
+        assert_eq!(Report::decode(expected), Ok(with(Some(IndexHalt::Quota))));
     }
 
     #[test]

@@ -23,6 +23,7 @@ use flotilla_protocol::sentinel::Observation;
 use flotilla_protocol::status::Figures;
 use flotilla_protocol::terms::PackedTerms;
 use flotilla_redis::sentinel::SentinelNode;
+use flotilla_types::index::IndexScope;
 use flotilla_types::{
     ClusterId, EventClasses, GroupId, Instant, NodeId, Pools, ShardId, Space, Timestamp,
 };
@@ -240,6 +241,10 @@ impl Gateway for NodeHandle {
 
     fn limit_of(&self, database: Space) -> Option<Limit> {
         self.copy().limits.get(&database).copied()
+    }
+
+    fn has_lagging_index(&self, is_concerned: &dyn Fn(&IndexScope) -> bool) -> bool {
+        self.copy().lagging_indexes.iter().any(|scope| is_concerned(scope))
     }
 
     fn has_migrations(&self) -> bool {

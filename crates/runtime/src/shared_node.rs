@@ -8,6 +8,7 @@ use flotilla_node::Node;
 use flotilla_protocol::access::{Rights, TokenHash};
 use flotilla_protocol::databases::Limit;
 use flotilla_protocol::keyspace::SlotMap;
+use flotilla_types::index::IndexScope;
 use flotilla_types::{EventClasses, Instant, Space, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -19,7 +20,7 @@ const USER_TIME_MAX: Duration = Duration::from_millis(100);
 
 pub(super) struct SharedNode {
     node: Mutex<Node>,
-    /// Rises when the epoch or the slots change. It changes only under the lock.
+    /// Rises when the epoch, the slots or the lagging indexes change, and only under the lock.
     version: AtomicU64,
     /// [`Node::time`] after the last turn. Each run of a call needs it.
     time: AtomicU64,
@@ -36,6 +37,7 @@ pub(super) struct NodeCopy {
     pub(super) keyspace_events: Option<EventClasses>,
     /// The databases with a limit.
     pub(super) limits: BTreeMap<Space, Limit>,
+    pub(super) lagging_indexes: Arc<Vec<Arc<IndexScope>>>,
     pub(super) slots: Arc<SlotMap>,
     /// The hashes of the tokens that a rotation has replaced.
     pub(super) old_tokens: BTreeSet<[u8; 32]>,
@@ -90,7 +92,10 @@ impl SharedNode {
         self.agreed_time.store(node.view().time().0, Ordering::Relaxed);
         self.time.store(node.time().0, Ordering::Relaxed);
         self.awaits_clocks.store(node.view().awaits_clocks(), Ordering::Relaxed);
-        if last.epoch != node.control().epoch || !Arc::ptr_eq(&last.slots, node.slots()) {
+        if last.epoch != node.control().epoch
+            || !Arc::ptr_eq(&last.slots, node.slots())
+            || !Arc::ptr_eq(&last.lagging_indexes, node.lagging_indexes())
+        {
             *last = NodeCopy::new(node, last.version + 1);
             self.version.store(last.version, Ordering::Release);
         }
@@ -109,6 +114,7 @@ impl NodeCopy {
             version,
             epoch,
             limits,
+            lagging_indexes: Arc::clone(node.lagging_indexes()),
             format_level,
             keyspace_events,
             slots,

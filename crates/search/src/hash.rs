@@ -34,6 +34,8 @@ pub struct LackingHash {
     /// While the key has this version, none of its pages changes.
     #[borsh(serialize_with = "Version::write_short", deserialize_with = "Version::read_short")]
     pub version: Version,
+    /// With all its pages.
+    pub bytes: u32,
     pub pages: Vec<WantedPage>,
 }
 

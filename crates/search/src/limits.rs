@@ -22,6 +22,8 @@ pub const RESULTS_MAX: usize = 1_000_000;
 
 /// An index rejects a larger hash, because it reads each one whole.
 pub const HASH_BYTES_MAX: usize = 8 << 20;
+/// A hash from another shard is in the replies of its gets, in a step, and in the encoding of that.
+pub const FETCHED_HASH_COPIES: usize = 3;
 /// The returned values of one document.
 pub const CONTENT_BYTES_MAX: usize = 16 << 20;
 

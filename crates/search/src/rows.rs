@@ -133,7 +133,8 @@ pub(crate) fn read_document(
         ReadHash::Whole(hash) => Ok(Document::of_hash(hash)),
         ReadHash::Invalid => Ok(Document::unusable("the hash is invalid")),
         ReadHash::Lacks(pages) => {
-            let lacking = LackingHash { key: key.clone(), version: head.version, pages };
+            let bytes = value_bytes(stored) as u32;
+            let lacking = LackingHash { key: key.clone(), version: head.version, bytes, pages };
             Err(Stop::NeedsPages(Box::new(lacking)))
         }
     }

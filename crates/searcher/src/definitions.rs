@@ -6,6 +6,7 @@ use flotilla_api::http::TIMEOUT_DEFAULT;
 use flotilla_gateway::on_behalf_of;
 use flotilla_gateway::ranges::{KeyPages, TimeLimit};
 use flotilla_gateway::requests::{self, Row};
+use flotilla_protocol::request::FailureReason;
 use flotilla_protocol::scan::{PageFill, ScanRequest};
 use flotilla_protocol::search::SearchRead;
 use flotilla_search::Definition;
@@ -78,8 +79,17 @@ impl Searcher<'_> {
         }
         let put = Mutation::put(index.key(), index.encode());
         let put = Mutation { condition: Condition::IF_ABSENT, ..put };
-        if let MutationResult::ConditionFailed { .. } = self.request(requests::write(put)).await? {
-            return Err(Error::Exists);
+        match self.request(requests::write(put)).await {
+            Ok(MutationResult::ConditionFailed { .. }) => return Err(Error::Exists),
+            Ok(_) => {}
+            // Many programs create their indexes at each start, and expect only this error.
+            Err(failure)
+                if failure.reason == FailureReason::DatabaseFull
+                    && self.request(requests::get(index.key())).await?.row.is_some() =>
+            {
+                return Err(Error::Exists);
+            }
+            Err(failure) => return Err(failure.into()),
         }
         self.tell_leaders();
         Ok(())

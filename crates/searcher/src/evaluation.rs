@@ -6,6 +6,7 @@ use crate::{Error, Index, Searcher};
 use bytes::Bytes;
 use flotilla_executor::{purge, write_timeout};
 use flotilla_gateway::{RequestPermit, requests, timeout_at};
+use flotilla_protocol::recipient::Recipient;
 use flotilla_protocol::request::{Failure, FailureReason};
 use flotilla_protocol::search::HoldId;
 use flotilla_protocol::terms::Relief;
@@ -28,6 +29,7 @@ const KEYS_MAX: usize = 1_000;
 /// Of the contents that arrive with their hits. Many of them are not on the page.
 const EARLY_CONTENT_BYTES_MAX: usize = 256 << 10;
 const TOO_MANY_KEYS: &str = "the shards did not read the keys of the index in that time";
+const IN_DOUBT: &str = "the shards kept losing its views, because of many writes or new leaders";
 
 const COUNT_ALL: [&str; 6] = ["*", "LIMIT", "0", "0", "TIMEOUT", "0"];
 /// Its limit is more than one step can find.
@@ -39,6 +41,7 @@ struct Evaluation<'a> {
     words: &'a [Bytes],
     search: &'a Search<'a>,
     deadline: Cell<Instant>,
+    client: Option<Recipient>,
 }
 
 /// Whether the hits have the versions of their keys.
@@ -130,7 +133,8 @@ impl Searcher<'_> {
     pub async fn delete_documents(&self, index: &Index, relief: Relief) -> Result<(), Error> {
         let words = FIND_ALL.map(Bytes::from);
         let search = self.parse(index, &words)?;
-        let evaluation = Evaluation::new(self, index, &words, &search);
+        let evaluation =
+            Evaluation { client: None, ..Evaluation::new(self, index, &words, &search) };
         let scan = || Scan { output: Output::Hits(Statistics::default()), ..Scan::default() };
         let delete = async |scanned: Scanned| {
             for hits in scanned.hits.chunks(KEYS_MAX) {
@@ -155,12 +159,14 @@ impl<'a> Evaluation<'a> {
         search: &'a Search<'a>,
     ) -> Evaluation<'a> {
         let deadline = Cell::new(searcher.node.now() + search.timeout);
-        Evaluation { searcher, index, words, search, deadline }
+        let client = searcher.node.replace_recipient(None);
+        searcher.node.replace_recipient(client.clone());
+        Evaluation { searcher, index, words, search, deadline, client }
     }
 
-    async fn open(&self, hold: Option<HoldId>) -> Result<Views<'a>, Setback> {
-        let request =
-            Request { index: self.index, words: self.words, edition: self.search.edition };
+    async fn open(&self, hold: Option<HoldId>) -> Result<Views<'_>, Setback> {
+        let Evaluation { index, words, search, client, .. } = self;
+        let request = Request { index, words, edition: search.edition, client: client.as_ref() };
         Views::open(self.searcher, request, self.deadline.get(), hold).await
     }
 
@@ -180,27 +186,30 @@ impl<'a> Evaluation<'a> {
                 Err(setback) => setback,
             };
             let deadline = self.deadline.get();
+            // The last moments of a search prove nothing, because its views and requests expire.
+            let is_brief_end = node.now() + RETRY_PAUSE >= deadline
+                && deadline.saturating_since(began) <= self.search.timeout / 2;
             let pause = match setback {
                 Setback::Final(reply) => return Err(reply),
                 Setback::Failed(failure) if !is_temporary(&failure) => {
                     return Err(Error::Failed(failure));
                 }
-                // The deadline has ended this try. The cause is the one that has taken more time.
+                Setback::Failed(_) | Setback::InDoubt if is_brief_end => RETRY_PAUSE,
                 Setback::Failed(Failure { reason: FailureReason::Timeout, .. })
-                    if node.now() >= deadline =>
+                | Setback::InDoubt
+                    if node.now() + RETRY_PAUSE >= deadline =>
                 {
-                    if deadline.saturating_since(began) > self.search.timeout / 2 {
-                        cause = TOO_MANY_KEYS.to_owned();
-                    }
-                    Duration::ZERO
+                    cause = TOO_MANY_KEYS.to_owned();
+                    RETRY_PAUSE
                 }
                 Setback::Failed(failure) => {
                     cause = failure.detail;
                     RETRY_PAUSE
                 }
-                Setback::Conflict => {
+                Setback::Conflict | Setback::InDoubt => {
                     conflicts += 1;
-                    cause = "its matches kept changing".to_owned();
+                    let is_certain = matches!(setback, Setback::Conflict);
+                    cause = if is_certain { "its matches kept changing" } else { IN_DOUBT }.into();
                     if needs_hold { RETRY_PAUSE } else { Duration::ZERO }
                 }
                 Setback::HoldLater(time) => time,

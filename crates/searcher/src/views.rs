@@ -7,14 +7,17 @@ use crate::{Error, Index, Searcher};
 use bytes::Bytes;
 use flotilla_api::http::TIMEOUT_DEFAULT;
 use flotilla_gateway::{
-    Admission, Gateway, PendingResult, RequestPermit, TypedRequest, on_behalf_of, requests,
+    Admission, Gateway, PendingResult, QueuePermit, TypedRequest, on_behalf_of, requests,
     timeout_at,
 };
+use flotilla_protocol::recipient::{ClientState, Recipient, TIMEOUT_MIN};
 use flotilla_protocol::request::{Failure, FailureReason};
 use flotilla_protocol::search::{HoldId, Scope, SearchRead, SearchReply, ViewId};
+use flotilla_search::limits::{FETCHED_HASH_COPIES, HASH_BYTES_MAX};
 use flotilla_search::{Answer, Edition, LackingHash, Step, Task, WantedPage};
 use flotilla_types::{Instant, Key, Outcome, ShardId, Timestamp, planted_bug};
 use futures_util::future::try_join_all;
+use futures_util::lock::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,13 +26,15 @@ use std::time::Duration;
 pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(20);
 /// The pages that are fetched at once.
 const PAGES_MAX: usize = 64;
-/// A fetched page is in its task, and in the encoding of that.
-const PAGE_COPIES: usize = 2;
+const MANY_FETCHES: &str = "too many searches read hashes that were renamed from another shard: \
+                            try again, or write those hashes under their own names";
 
 /// Why a try has ended without a result.
 pub(crate) enum Setback {
     /// A write may have affected the result.
     Conflict,
+    /// A leader lacks the view, or some of the writes since.
+    InDoubt,
     HoldLater(Duration),
     /// These matches have expired fields.
     Due(Vec<Key>),
@@ -49,6 +54,8 @@ pub(crate) struct Request<'a> {
     pub(crate) index: &'a Index,
     pub(crate) words: &'a [Bytes],
     pub(crate) edition: Edition,
+    /// `None` if the work must continue without it.
+    pub(crate) client: Option<&'a Recipient>,
 }
 
 /// Dropping it closes the views, and ends the hold.
@@ -59,6 +66,14 @@ pub(crate) struct Views<'a> {
     deadline: Instant,
     hold: Option<HoldId>,
     shards: Vec<View>,
+    /// The steps use it in turns. It lasts for the whole try, so that a search queues only once.
+    page_space: Mutex<Option<PageSpace<'a>>>,
+}
+
+/// The memory for the pages of one hash from another shard.
+struct PageSpace<'a> {
+    hash_bytes: usize,
+    _permit: QueuePermit<'a>,
 }
 
 pub(crate) struct View {
@@ -67,6 +82,21 @@ pub(crate) struct View {
     id: Option<ViewId>,
     /// The shard's clock in the second round.
     pub(crate) checked_until: Timestamp,
+}
+
+impl Request<'_> {
+    /// A client that has closed its side after a short wait may still read, so the node runs its
+    /// requests. But it would not wait for a long search.
+    fn check_client(&self, now: Instant) -> Result<(), Failure> {
+        let mut has_left = false;
+        if let Some(recipient) = self.client {
+            recipient.for_each(&mut |client, _| {
+                has_left |= client.state() >= ClientState::GaveUp
+                    && now >= client.waits_since() + TIMEOUT_MIN;
+            });
+        }
+        if has_left { Err(Failure::client_left()) } else { Ok(()) }
+    }
 }
 
 impl View {
@@ -88,6 +118,7 @@ impl<'a> Views<'a> {
         hold: Option<HoldId>,
     ) -> Result<Views<'a>, Setback> {
         let (node, admission, index) = (&*searcher.node, searcher.admission, request.index);
+        request.check_client(node.now())?;
         let prefixes = index.schema.distinct_prefixes();
         let view_of = |(shard, slots)| {
             let scope = Scope { slots, database: index.database, prefixes: prefixes.clone() };
@@ -95,7 +126,8 @@ impl<'a> Views<'a> {
         };
         let shards: Vec<View> = node.slots().iter().map(view_of).collect();
         let hold = hold.filter(|_| shards.len() > 1);
-        let mut views = Views { node, admission, request, deadline, hold, shards };
+        let page_space = Mutex::new(None);
+        let mut views = Views { node, admission, request, deadline, hold, shards, page_space };
         let lifetime_ms = deadline.saturating_since(node.now()).as_millis() as u32;
         let open = |view: &View| {
             let scope = view.scope.clone();
@@ -114,7 +146,7 @@ impl<'a> Views<'a> {
                     wait_ms = wait_ms.max(ms);
                     setback = Some(Setback::HoldLater(Duration::from_millis(wait_ms.into())));
                 }
-                Ok(_) => setback = Some(Setback::Conflict),
+                Ok(_) => setback = Some(Setback::InDoubt),
                 Err(failure) => setback = Some(Setback::Failed(failure)),
             }
         }
@@ -155,9 +187,10 @@ impl<'a> Views<'a> {
 
     /// Runs a step, with the pages that it needs from other shards.
     pub(crate) async fn run(&self, view: &View, step: Step) -> Result<Answer, Setback> {
+        let mut page_space = None;
         let mut task = self.task(step);
-        let mut page_memory = None;
         loop {
+            self.request.check_client(self.node.now())?;
             let read = SearchRead::Evaluate { view: view.id(), task: task.encode() };
             let reply = match self.ask(view, read).await {
                 // To start again would only add to the load.
@@ -167,18 +200,18 @@ impl<'a> Views<'a> {
                 }
                 reply => reply?,
             };
-            let (wanted, hash) = match answer_of(reply)? {
-                Answer::NeedsPages(pages) => (pages, None),
-                Answer::NeedsHash(LackingHash { key, version, pages }) => {
-                    (pages, Some((key, version)))
+            let (wanted, bytes, hash) = match answer_of(reply)? {
+                Answer::NeedsPages(pages) => (pages, HASH_BYTES_MAX, None),
+                Answer::NeedsHash(LackingHash { key, version, bytes, pages }) => {
+                    (pages, bytes as usize, Some((key, version)))
                 }
                 answer => return Ok(answer),
             };
-            let memory = match &mut page_memory {
-                Some(memory) => memory,
-                None => page_memory.insert(self.admission.admit_bytes(0)?),
-            };
-            if self.fetch(&wanted, &mut task.pages, memory).await? {
+            // A step lacks the pages of at most one hash.
+            if page_space.is_none() {
+                page_space = Some(self.reserve_pages(bytes).await?);
+            }
+            if self.fetch(&wanted, &mut task.pages).await? {
                 continue;
             }
             // Each write of a page changes the version of its hash.
@@ -191,12 +224,32 @@ impl<'a> Views<'a> {
         }
     }
 
+    /// It has no memory while it waits, so no two searches wait for each other. It gives up while
+    /// time is left, or a long queue would admit only searches that are about to time out.
+    async fn reserve_pages(
+        &self,
+        hash_bytes: usize,
+    ) -> Result<MutexGuard<'_, Option<PageSpace<'a>>>, Setback> {
+        let mut space = self.page_space.lock().await;
+        space.take_if(|own| own.hash_bytes < hash_bytes);
+        if space.is_none() {
+            let now = self.node.now();
+            let until = now + self.deadline.saturating_since(now) / 2;
+            let reserve = self.admission.fetched_hashes.reserve(FETCHED_HASH_COPIES * hash_bytes);
+            let Some(permit) = timeout_at(self.node, until, reserve).await else {
+                let failure = Failure::not_applied(FailureReason::Overloaded, MANY_FETCHES);
+                return Err(Setback::Final(failure.into()));
+            };
+            *space = Some(PageSpace { hash_bytes, _permit: permit });
+        }
+        Ok(space)
+    }
+
     /// Returns false if a page is not the wanted one.
     async fn fetch(
         &self,
         wanted: &[WantedPage],
         pages: &mut BTreeMap<Key, Bytes>,
-        memory: &mut RequestPermit,
     ) -> Result<bool, Setback> {
         for wanted in wanted.chunks(PAGES_MAX) {
             let gets = wanted.iter().map(|page| self.send(requests::get(page.key.clone())));
@@ -204,7 +257,6 @@ impl<'a> Views<'a> {
                 let Some(row) = found.row.filter(|row| page.accepts(&row.value)) else {
                     return Ok(false);
                 };
-                memory.grow(PAGE_COPIES * row.value.len())?;
                 pages.insert(page.key.clone(), row.value);
             }
         }
@@ -212,7 +264,7 @@ impl<'a> Views<'a> {
     }
 
     fn task(&self, step: Step) -> Task {
-        let Request { index, words, edition } = self.request;
+        let Request { index, words, edition, .. } = self.request;
         Task {
             edition,
             index: index.id,
@@ -253,7 +305,7 @@ impl Drop for Views<'_> {
 }
 
 fn answer_of(reply: SearchReply) -> Result<Answer, Setback> {
-    let SearchReply::Answer(bytes) = reply else { return Err(Setback::Conflict) };
+    let SearchReply::Answer(bytes) = reply else { return Err(Setback::InDoubt) };
     match Answer::decode(bytes).map_err(|_| wrong_answer())? {
         Answer::Conflict => Err(Setback::Conflict),
         Answer::Due(keys) => Err(Setback::Due(keys)),

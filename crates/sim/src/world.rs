@@ -280,6 +280,7 @@ impl World {
                 paused_until: Moment(0),
                 slow_disk: (Moment(0), 1),
                 slow_store: (Moment(0), 1),
+                slow_scans: (Moment(0), Duration::ZERO),
                 sickness: Default::default(),
                 exists: false,
                 replaces: false,

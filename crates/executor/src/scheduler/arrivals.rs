@@ -2,6 +2,7 @@
 
 use super::call::RunEffect;
 use super::gathering::Gathering;
+use super::slowed::Share;
 use super::{PendingCall, Scheduler};
 use crate::pools::CallPools;
 use crate::stats;
@@ -71,7 +72,7 @@ impl Scheduler {
         }
     }
 
-    fn accept(&self, job: &CallJob) -> Result<(CallRequest, Permit, Option<Permit>), Failure> {
+    fn accept(&self, job: &CallJob) -> Result<(CallRequest, Permit, Option<Share>), Failure> {
         let request = decode(job)?;
         let admission = self.find_room(PendingCall::bytes_of(job, &request))?;
         if job.ticket.is_some() {

@@ -32,7 +32,7 @@ pub(super) struct CommitBatch {
     pub(super) commit: Commit,
     /// Its memory, with the replies.
     pub(super) bytes: usize,
-    /// The same in the share of cache databases.
+    /// The same in the share of slowed writers.
     pub(super) share: Option<Permit>,
     /// Its number in `Flights`.
     pub(super) flight: u64,

@@ -2,6 +2,7 @@
 
 use super::cache::CachePin;
 use super::reserving::Held;
+use super::slowed::Share;
 use crate::pools::CallPermit;
 use flotilla_commands::{CallRequest, KeyList};
 use flotilla_protocol::age::Age;
@@ -50,8 +51,8 @@ pub(super) struct PendingCall {
     pub(super) seed: u64,
     /// The memory that it was admitted with.
     pub(super) admission: Permit,
-    /// The same in the share of cache databases.
-    pub(super) share: Option<Permit>,
+    /// The same in the share of slowed writers.
+    pub(super) share: Option<Share>,
     /// The memory that it has gained since.
     pub(super) permit: CallPermit,
     pub(super) arrived_at: Instant,

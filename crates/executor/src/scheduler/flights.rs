@@ -4,6 +4,7 @@
 //! counted apart, so that they do not stop the calls of other shards. In return, no further call
 //! for their shards is accepted while memory is short.
 
+use super::slowed::SlowedBy;
 use flotilla_types::{IdMap, Instant, Pool, ShardId};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -26,8 +27,8 @@ pub(super) struct AllFlights {
     stalled: Load,
     /// The number of stalled commits that may wait for each shard.
     stalled_shards: IdMap<ShardId, usize>,
-    /// It only counts. `cache_share` has the limits.
-    of_caches: Option<Pool>,
+    /// By [`SlowedBy`]. They only count, and `slowed` has the limits.
+    slowed: [Option<Pool>; 2],
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -82,8 +83,8 @@ impl Flights {
         load
     }
 
-    pub(super) fn of_caches(&self) -> Pool {
-        lock(&self.all).of_caches.get_or_insert_with(|| Pool::new(0)).clone()
+    pub(super) fn slowed_by(&self, cause: SlowedBy) -> Pool {
+        lock(&self.all).slowed[cause as usize].get_or_insert_with(|| Pool::new(0)).clone()
     }
 
     pub(super) fn total(&self) -> Load {

@@ -23,7 +23,6 @@
 mod arrivals;
 mod batch;
 mod cache;
-mod cache_share;
 mod call;
 mod commits;
 mod fetches;
@@ -40,6 +39,7 @@ mod shared;
 mod shedding;
 mod slow;
 mod slow_thread;
+mod slowed;
 #[cfg(test)]
 mod tests;
 mod waiting_rows;

@@ -1,7 +1,8 @@
 //! `flotilla check`: verifies the data directory of a stopped node.
 //!
-//! It checks the marker file, the Raft log, the tables of the store, then the rows, and whether log
-//! and store match. It changes nothing, and no node can start in the meantime.
+//! It checks the marker file, the Raft log, the tables of the store, then the rows, whether log
+//! and store match, and the entries of indexes. It changes nothing, and no node can start in the
+//! meantime.
 
 use anyhow::anyhow;
 use bytes::Bytes;
@@ -12,11 +13,12 @@ use flotilla_console::output::{print_json, print_line};
 use flotilla_host::data_dir::DataDir;
 use flotilla_node::boot::Identity;
 use flotilla_node::boot::check::compare;
+use flotilla_node::store_worker::audit_indexes;
 use flotilla_protocol::request::Formats;
 use flotilla_runtime::storage::verify_log;
 use flotilla_server::earlier::{self, Conversion, ConvertError};
 use flotilla_state_machine::maintenance::check::{CheckedRows, RowCheck};
-use flotilla_state_machine::preview_states;
+use flotilla_state_machine::{ShardView, preview_states};
 use flotilla_storage::disk::{Disk, DiskError, FileDisk};
 use flotilla_storage::log::{LogReport, RecordLayout, Recovered};
 use flotilla_storage::store::{ClosedStore, StoreError};
@@ -27,12 +29,14 @@ use std::collections::BTreeMap;
 use std::io::{ErrorKind, IsTerminal};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 /// The number of invalid rows of one replica that are printed.
 const ROWS_PRINTED_MAX: u32 = 10;
 const RESEED: &str = "start the node: it re-seeds that replica from the other nodes";
+const REBUILD_INDEX: &str = "start the node, drop that index without DD, and create it again";
 const REPLACE_NODE: &str = "restore the data directory, or replace the node: start it with an \
                             empty directory, --join and --replace";
 const REPLACE_MARKER: &str = "copy the file from another node, or write the line \"flotilla \
@@ -190,7 +194,10 @@ impl Report {
         });
         let rows = match read {
             Ok(files) if files.verify(self).is_err() => None,
-            Ok(files) => self.rows(store, files.rows(&[0], &[0xFF]), log.recovered.as_ref()),
+            Ok(files) => {
+                let rows = self.rows(store, files.rows(&[0], &[0xFF]), log.recovered.as_ref());
+                rows.inspect(|rows| self.indexes(&name, &Arc::new(files), rows))
+            }
             Err(error @ StoreError::Damaged(_)) => {
                 self.finding(Finding::damage(name, 0..0, error.to_string(), RESEED));
                 None
@@ -202,6 +209,19 @@ impl Report {
             Err(error) => return Err(CommandError::Failed(error.into())),
         };
         Ok((log, rows))
+    }
+
+    /// Compares the entries of the indexes with their keys.
+    fn indexes(&mut self, store_name: &str, files: &Arc<ClosedStore>, rows: &CheckedRows) {
+        for (replica, state) in rows.states.iter().filter(|(key, _)| !rows.damaged.contains(key)) {
+            let view = ShardView::of_stored(Arc::clone(files), *replica, state);
+            let (what, advice) = match view.and_then(audit_indexes) {
+                Ok(None) => continue,
+                Ok(Some(fault)) => (fault, REBUILD_INDEX),
+                Err(error) => (error.to_string(), RESEED),
+            };
+            self.finding(Finding::damage(store_name, 0..0, format!("{replica}: {what}"), advice));
+        }
     }
 
     /// A start creates them again.

@@ -1,6 +1,6 @@
 //! `flotilla index`: creates, lists and drops the indexes for searches.
 
-use super::cluster::indexes::{INCOMPLETE, figures};
+use super::cluster::indexes::{INCOMPLETE, figures, halts};
 use super::cluster::table::{header, short_cell, table};
 use anyhow::Context;
 use clap::builder::NonEmptyStringValueParser;
@@ -211,6 +211,9 @@ impl ListArgs {
         let mut rows = vec![header(names)];
         rows.extend(list.indexes.iter().map(Listed::row));
         print_text(&table(&rows))?;
+        for (halt, advice) in halts(&reported) {
+            warn(format!("{halt}: {advice}"));
+        }
         let rejects = |index: &&Listed| index.status.as_ref().is_some_and(|own| own.rejected > 0);
         for Listed { name, .. } in list.indexes.iter().filter(rejects).take(EXAMPLES_MAX) {
             name_rejected_key(&self.target, name, database).await;

@@ -5,7 +5,11 @@
 //! limits of a part can therefore exceed its share. docs/internals/memory.md states the sum.
 
 use super::{MIB, MemoryBudget};
+use flotilla_search::limits::{FETCHED_HASH_COPIES, HASH_BYTES_MAX};
 use flotilla_types::{PoolId, Pools, Transaction};
+
+/// A step of the indexer needs about 4 MiB while it runs, and up to 3 MiB for its entry.
+const INDEX_STEP_BYTES: usize = 7 * MIB;
 
 /// A label of the metrics.
 #[derive(Clone, Debug)]
@@ -99,6 +103,10 @@ impl MemoryBudget {
             own("reserved keys of one shard", 2 * self.call_bytes)
                 .with_overdraft(self.call_fetch_bytes),
             own("cursors of scans", self.cursor_bytes()),
+            // Each database may have a sixteenth of it beyond the limit.
+            own("steps of searches", self.search_step_bytes())
+                .with_overdraft(self.search_step_bytes() + HASH_BYTES_MAX),
+            own("steps of the indexer", self.index_steps_max() * INDEX_STEP_BYTES),
         ]
     }
 
@@ -117,6 +125,8 @@ impl MemoryBudget {
             shared(LongCommands, "parsed long commands", share),
             shared(HugeCommands, "parsed huge commands", share).or_single_item(keys + command),
             shared(Blocked, "blocked commands", share / 2),
+            own("hashes that searches fetch", share)
+                .or_single_item(FETCHED_HASH_COPIES * HASH_BYTES_MAX),
         ]
     }
 
@@ -192,6 +202,16 @@ impl MemoryBudget {
     /// The replies of a dead node stay for a minute, and must leave room for those of others.
     pub fn session_bytes(&self) -> usize {
         (self.total_bytes / 8).max(3 * self.value_bytes_max)
+    }
+
+    /// For those that wait for a thread, or run.
+    pub fn search_step_bytes(&self) -> usize {
+        (self.total_bytes / 16).min(256 * MIB)
+    }
+
+    /// At least two, so that a shard without a quorum does not stop the indexes of all others.
+    pub fn index_steps_max(&self) -> usize {
+        (self.total_bytes / (64 * MIB)).clamp(2, 4)
     }
 
     pub fn cursor_bytes(&self) -> usize {

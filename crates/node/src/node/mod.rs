@@ -42,6 +42,7 @@ use flotilla_protocol::stats::NodeStats;
 use flotilla_storage::log::Recovered;
 pub use flotilla_types::failure_detection::TICK;
 use flotilla_types::failure_detection::{FREEZE_MIN, PAUSE_MIN};
+use flotilla_types::index::IndexScope;
 use flotilla_types::{GroupId, Instant, NodeId, ReplicaKey, Rng, ShardId, Slots, Term, Timestamp};
 use lost_writes::KnownEnds;
 use requests::HeldRequest;
@@ -332,6 +333,11 @@ impl Node {
     /// The shards that this node sends requests to.
     pub fn slots(&self) -> &Arc<SlotMap> {
         &self.cx.slots
+    }
+
+    /// The indexes whose writers may have to wait. The pointer changes with them.
+    pub fn lagging_indexes(&self) -> &Arc<Vec<Arc<IndexScope>>> {
+        self.shards.lagging_indexes()
     }
 
     /// The cluster and this node, as of the last event.

@@ -90,10 +90,15 @@ impl Shards {
             StoreEvent::ShardViewed { to: ReplyTo::Task { task, .. }, view, .. } => {
                 self.indexing.handle_view(task, *view, cx, turn)
             }
-            StoreEvent::ShardViewed { to, view, until } => {
-                search::handle_viewed(to, *view, until, &mut self.replicas, turn)
+            StoreEvent::ShardViewed { to, database, view, until } => {
+                search::handle_viewed(to, database, *view, until, &mut self.replicas, turn)
             }
             StoreEvent::SearchRowsRead(rows) => turn.stats.search_rows_read += rows,
+            StoreEvent::InvalidIndex { replica, number } => {
+                if let Some(replica) = self.replicas.find_mut(replica) {
+                    replica.rebuild_index(number, cx, turn);
+                }
+            }
             StoreEvent::SweepUnfinished => self.store.note_unfinished_sweep(),
             StoreEvent::ViewReady(read) => turn.effects.scans.push(RangeJob::View(read)),
             StoreEvent::PageViewed { to, read } => {

@@ -3,7 +3,6 @@
 use super::Shards;
 use super::replica::Replica;
 use crate::shards::group_view::GroupView;
-use crate::shards::indexes;
 use crate::shards::leadership::membership;
 use crate::turn::Context;
 use flotilla_control::Resharding;
@@ -11,7 +10,9 @@ use flotilla_protocol::databases::DatabaseStatus;
 use flotilla_protocol::report::{Figures, GroupReport, HotKey, Report, ScrubReport};
 use flotilla_protocol::status::IndexReport;
 use flotilla_types::failure_detection::SILENCE_MAX;
+use flotilla_types::index::IndexScope;
 use flotilla_types::{GroupId, IdMap, IdSet, LogIndex, NodeId, ReplicaId, ReplicaKey, Term};
+use std::sync::Arc;
 
 impl Shards {
     /// The replicas on this node.
@@ -68,7 +69,7 @@ impl Shards {
             figures: Figures::default(),
             sentinel: None,
             usage: self.databases.report(&self.replicas, cx),
-            indexes: self.report_indexes(),
+            indexes: self.report_indexes(cx),
             waiting_copies: self.copies.report(&self.replicas, &self.repairs, &self.store.disk, cx),
             has_damaged_table: self.has_damaged_table(),
             probes: cx.peers.probes(),
@@ -80,8 +81,12 @@ impl Shards {
         self.databases.statuses(cx)
     }
 
-    pub(crate) fn report_indexes(&self) -> IndexReport {
-        indexes::report::report_indexes(&self.replicas)
+    pub(crate) fn report_indexes(&self, cx: &Context) -> IndexReport {
+        self.indexing.report(&self.replicas, &self.store, cx)
+    }
+
+    pub(crate) fn lagging_indexes(&self) -> &Arc<Vec<Arc<IndexScope>>> {
+        self.indexing.lagging()
     }
 
     fn hot_keys(&self, groups: &IdMap<GroupId, GroupReport>) -> IdMap<GroupId, Vec<HotKey>> {

@@ -15,7 +15,7 @@ pub use cached_rows::CachedRows;
 pub use checkpoint::Checkpoint;
 pub use local_rows::{LocalRows, LocalShard, RowLookup, RowSource};
 pub use reads::{ReadAttempt, run_range, run_read};
-pub use searches::ViewRows;
+pub use searches::{ViewRows, audit_indexes};
 
 use crate::turn::effect::StoreJob;
 use crate::turn::event::StoreEvent;
@@ -204,9 +204,11 @@ impl<S: StateStore> StoreWorker<S> {
                 }
                 Some(StoreEvent::Viewed { part, shards, view: SharedView(Arc::new(view)) })
             }
-            StoreJob::ViewShard { to, replica, slots, until } => {
+            StoreJob::ViewShard { to, replica, database, slots, until } => {
                 Some(match self.applier.view_shard(replica, slots)? {
-                    Some(Ok(view)) => StoreEvent::ShardViewed { to, view: Box::new(view), until },
+                    Some(Ok(view)) => {
+                        StoreEvent::ShardViewed { to, database, view: Box::new(view), until }
+                    }
                     Some(Err(reply)) => StoreEvent::PartRead { to, reply: *reply },
                     None => StoreEvent::PartRead { to, reply: self.reply_of(replica, None)? },
                 })

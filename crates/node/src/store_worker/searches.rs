@@ -6,7 +6,9 @@ use bytes::Bytes;
 use flotilla_protocol::request::{Failure, FailureReason, Reply};
 use flotilla_protocol::search::SearchReply;
 use flotilla_protocol::transaction::ShardReply;
-use flotilla_search::{Answer, IndexVisitor, Listing, Rows, Scale, Task, Unreadable, next_updates};
+use flotilla_search::{
+    Answer, IndexVisitor, Listing, Rows, Scale, Task, Unreadable, audit, next_updates,
+};
 use flotilla_state_machine::ShardView;
 use flotilla_storage::store::StoreError;
 use flotilla_types::index::Indexes;
@@ -120,6 +122,15 @@ impl Rows for ViewRows {
     }
 }
 
+/// Describes the first entry that differs from its key. The view must hide no key.
+///
+/// # Errors
+/// If the rows cannot be read.
+pub fn audit_indexes(view: ShardView) -> Result<Option<String>, StoreError> {
+    let rows = ViewRows::new(view, IndexTuning::default());
+    rows.explain(audit(&rows))
+}
+
 impl SearchJob {
     /// The end of a step that has found no thread in time.
     pub fn refusal(&self) -> Event {
@@ -139,12 +150,16 @@ pub(super) fn run(job: SearchJob, events: &mut Vec<Event>) -> Result<Reply, Stor
     if rows.rows_read() > 0 {
         events.push(Event::Store(StoreEvent::SearchRowsRead(rows.rows_read())));
     }
+    if let Some(number) = rows.invalid_index.get() {
+        let replica = rows.view.replica();
+        events.push(Event::Store(StoreEvent::InvalidIndex { replica, number }));
+    }
     Ok(Reply::Shard(ShardReply::Search(SearchReply::Answer(answer.encode()))))
 }
 
 pub(super) fn index(IndexJob { view, work, tuning, .. }: IndexJob) -> Result<Reply, StoreError> {
     let mut rows = ViewRows::new(view.with_all_keys(), tuning);
     planted_bug!(rows, IndexerHidesForeignKeys, rows.view = rows.view.without_foreign_keys());
-    let updates = rows.explain(next_updates(&rows, &|_| work))?;
+    let updates = rows.explain(next_updates(&rows, &|database| work.in_database(database)))?;
     Ok(Reply::Shard(ShardReply::IndexUpdates(updates)))
 }

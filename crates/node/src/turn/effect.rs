@@ -16,8 +16,8 @@ use flotilla_storage::disk::Disk;
 use flotilla_storage::log::{LogBatch, LogError, RaftLog};
 use flotilla_storage::store::layout::RowPrefix;
 use flotilla_types::{
-    GroupId, IdSet, Instant, Key, LogIndex, NodeId, PlantedFault, ReplicaKey, ShardId, Slots,
-    Timestamp,
+    DatabaseSet, GroupId, IdSet, Instant, Key, LogIndex, NodeId, PlantedFault, ReplicaKey, ShardId,
+    Slots, Space, Timestamp,
 };
 use std::ops::Range;
 use std::sync::Arc;
@@ -74,6 +74,8 @@ pub struct SearchJob {
     pub to: ReplyTo,
     /// Nobody waits for it after this time.
     pub expires: Instant,
+    /// Databases take turns on the threads.
+    pub database: Space,
     pub view: ShardView,
     /// An encoded [`flotilla_search::Task`].
     pub task: Bytes,
@@ -93,20 +95,36 @@ pub struct IndexTuning {
 pub struct IndexJob {
     pub to: ReplyTo,
     pub view: ShardView,
-    pub work: Work,
+    pub work: IndexWork,
     pub tuning: IndexTuning,
+}
+
+/// What the indexer may do in a shard.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct IndexWork {
+    pub usual: Work,
+    /// The others have too many bytes for further rows.
+    pub within_quota: DatabaseSet,
+}
+
+impl IndexWork {
+    pub fn in_database(self, database: Space) -> Work {
+        if self.within_quota.contains(database) { self.usual } else { Work::OnlyRemovals }
+    }
 }
 
 impl SearchJob {
     pub(crate) fn new(
         waiter: &Waiter,
+        database: Space,
         view: &ShardView,
         task: &Bytes,
         changes: Changes,
         tuning: IndexTuning,
     ) -> Box<SearchJob> {
         let Waiter { to, expires, .. } = *waiter;
-        Box::new(SearchJob { to, expires, view: view.clone(), task: task.clone(), changes, tuning })
+        let (view, task) = (view.clone(), task.clone());
+        Box::new(SearchJob { to, expires, database, view, task, changes, tuning })
     }
 
     /// Its memory while it waits for a thread.
@@ -228,7 +246,7 @@ pub enum StoreJob {
     /// Take a view for some shards of a scan, before later entries lock their keys.
     View { part: u64, shards: Vec<(ReplicaKey, RowPrefix)>, skips_damage: bool },
     /// Take a view for the indexer, or for a search, whose leader keeps it until this time at most.
-    ViewShard { to: ReplyTo, replica: ReplicaKey, slots: Slots, until: Instant },
+    ViewShard { to: ReplyTo, replica: ReplicaKey, database: Space, slots: Slots, until: Instant },
     /// Read several keys, before later entries lock them.
     ReadPart { to: ReplyTo, replica: ReplicaKey, read: Arc<ShardRead>, now: Timestamp },
     /// Begin to read a page of a watch or a migration.

@@ -122,6 +122,8 @@ pub enum StoreEvent {
     SpaceMeasured { replica: ReplicaKey, space: CopySpace, old_rows: Option<OldRows> },
     /// A step of a search has read so many rows.
     SearchRowsRead(u64),
+    /// A search has found an invalid row in the index with this number.
+    InvalidIndex { replica: ReplicaKey, number: u32 },
     /// The rows of a chunk of an incoming snapshot were written.
     SnapshotRows {
         replica: ReplicaKey,
@@ -148,7 +150,12 @@ pub enum StoreEvent {
     /// The result of a [`crate::StoreJob::View`].
     Viewed { part: u64, shards: Vec<(ReplicaKey, RowPrefix)>, view: SharedView },
     /// The result of a [`crate::StoreJob::ViewShard`].
-    ShardViewed { to: ReplyTo, view: Box<flotilla_state_machine::ShardView>, until: Instant },
+    ShardViewed {
+        to: ReplyTo,
+        database: flotilla_types::Space,
+        view: Box<flotilla_state_machine::ShardView>,
+        until: Instant,
+    },
     /// The result of a [`crate::StoreJob::ReadPage`] whose rows are not read yet.
     PageViewed { to: ReplyTo, read: Box<flotilla_state_machine::PageRead> },
     /// The next step of a snapshot or a scrub, whose rows are not read yet.

@@ -20,6 +20,31 @@ pub struct IndexUsage {
     pub backfilling_shards: u64,
     /// The sum over the shards. Only a finished backfill adds 100.
     pub backfill_percent: u64,
+    /// A report has it in a list of its own.
+    #[borsh(skip)]
+    pub halt: Option<IndexHalt>,
+}
+
+/// Why an index gets no further rows in some shard. Its searches stay exact, but get slower.
+#[derive(
+    Clone,
+    Copy,
+    Debug,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    BorshSerialize,
+    BorshDeserialize,
+    Serialize,
+    Deserialize,
+)]
+#[serde(rename_all = "snake_case")]
+pub enum IndexHalt {
+    NoProgress,
+    Quota,
+    LowDisk,
+    TooManyIndexes,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,6 +63,28 @@ pub struct IndexStatus {
     pub backfill_percent: u8,
     /// Whether the figures include each shard once.
     pub counted: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub halted: Option<IndexHalt>,
+}
+
+impl IndexHalt {
+    pub fn cause(self) -> &'static str {
+        match self {
+            IndexHalt::NoProgress => "its indexer makes no progress",
+            IndexHalt::Quota => "its database has twice the size of its quota",
+            IndexHalt::LowDisk => "a disk is almost full",
+            IndexHalt::TooManyIndexes => "the cluster has too many indexes",
+        }
+    }
+
+    pub fn advice(self) -> &'static str {
+        match self {
+            IndexHalt::NoProgress => "check the health, the load and the disks of the nodes",
+            IndexHalt::Quota => "delete data, drop an index, or raise the quota",
+            IndexHalt::LowDisk => "delete data, or add space",
+            IndexHalt::TooManyIndexes => "drop indexes in any database",
+        }
+    }
 }
 
 impl IndexUsage {
@@ -48,6 +95,7 @@ impl IndexUsage {
         self.lag += other.lag;
         self.backfilling_shards += other.backfilling_shards;
         self.backfill_percent += other.backfill_percent;
+        self.halt = self.halt.max(other.halt);
     }
 }
 
@@ -73,6 +121,7 @@ impl IndexStatus {
                 lag: sum.lag,
                 backfill_percent: (sum.backfill_percent / shards.max(1)).min(percent_max) as u8,
                 counted,
+                halted: sum.halt,
             }
         };
         sums.into_iter().map(status).collect()

@@ -15,7 +15,7 @@ pub use archive::{ArchivePoints, ArchiveRole, ArchiveStatus, LoadedPoint, PointS
 use bytes::Bytes;
 use flotilla_types::{ClusterId, NodeId, ShardId};
 pub use hot_keys::{HotKeyList, HotKeyStatus, ListedHotKey, without_hot_keys};
-pub use indexes::{IndexReport, IndexStatus, IndexUsage};
+pub use indexes::{IndexHalt, IndexReport, IndexStatus, IndexUsage};
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 

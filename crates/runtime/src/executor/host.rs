@@ -12,6 +12,7 @@ use flotilla_protocol::keyspace::SlotMap;
 use flotilla_protocol::recipient::Recipient;
 use flotilla_protocol::request::{Failure, Reply, Request};
 use flotilla_protocol::terms::PackedTerms;
+use flotilla_types::index::IndexScope;
 use flotilla_types::{
     ClusterId, EventClasses, GroupId, IdMap, IdSet, Instant, Key, NodeId, ShardId, Slots, Space,
     Timestamp,
@@ -188,6 +189,10 @@ impl Gateway for ExecutorHost {
 
     fn limit_of(&self, database: Space) -> Option<Limit> {
         self.node.limit_of(database)
+    }
+
+    fn has_lagging_index(&self, is_concerned: &dyn Fn(&IndexScope) -> bool) -> bool {
+        self.node.has_lagging_index(is_concerned)
     }
 
     fn format_level(&self) -> u32 {

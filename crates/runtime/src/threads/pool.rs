@@ -6,6 +6,7 @@
 
 use super::report_panic;
 use crate::mailbox::Mailbox;
+use flotilla_types::Space;
 use std::collections::VecDeque;
 use std::io;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
@@ -18,12 +19,15 @@ const IDLE_TIME: Duration = Duration::from_secs(5);
 const WAKING_MAX: usize = 4;
 const STACK_BYTES: usize = 512 << 10;
 
-/// The lanes take turns, so a long queue in one does not starve the other.
+/// The lanes take turns, so a long queue in one does not starve another. The store gets every
+/// second turn.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Lane {
     /// Gets, scans and pages.
     Requests,
-    /// Prefetches, snapshots and scrubs.
+    /// The steps of the searches in one database.
+    Database(Space),
+    /// Prefetches, snapshots, scrubs and the indexer.
     Store,
 }
 
@@ -41,8 +45,13 @@ pub(super) struct Pool {
 /// Invariant: an open pool has at least one thread, so it works even if no other can be started.
 #[derive(Default)]
 struct State {
-    lanes: [VecDeque<Task>; 2],
-    last_lane: usize,
+    store: VecDeque<Task>,
+    clients: [VecDeque<Task>; Space::COUNT],
+    /// In all lanes.
+    tasks: usize,
+    is_turn_of_store: bool,
+    /// The position among `clients` of the lane that had the last turn.
+    last_client: usize,
     threads: usize,
     /// Parked threads, the most recent last. The caller that wakes one removes it.
     idle: Vec<Thread>,
@@ -83,7 +92,7 @@ impl Pool {
         let task = Box::new(task);
         let mut state = self.lock();
         if !state.is_closed {
-            state.lanes[lane as usize].push_back(task);
+            state.push(lane, task);
             self.wake_another(state);
         }
     }
@@ -110,7 +119,7 @@ impl Pool {
 
     /// Wakes or starts a thread, unless enough are about to run.
     fn wake_another(self: &Arc<Self>, mut state: MutexGuard<'_, State>) {
-        if state.waking >= state.tasks().min(WAKING_MAX) {
+        if state.waking >= state.tasks.min(WAKING_MAX) {
             return;
         }
         if let Some(thread) = state.idle.pop() {
@@ -188,16 +197,28 @@ impl Pool {
 }
 
 impl State {
-    fn tasks(&self) -> usize {
-        self.lanes.iter().map(VecDeque::len).sum()
+    fn push(&mut self, lane: Lane, task: Task) {
+        let queue = match lane {
+            Lane::Requests => &mut self.clients[0],
+            Lane::Database(database) => &mut self.clients[database.index()],
+            Lane::Store => &mut self.store,
+        };
+        queue.push_back(task);
+        self.tasks += 1;
     }
 
     fn next_task(&mut self) -> Option<Task> {
-        let other = 1 - self.last_lane;
-        if !self.lanes[other].is_empty() {
-            self.last_lane = other;
+        let has_clients = self.tasks > self.store.len();
+        self.tasks = self.tasks.checked_sub(1)?;
+        if !self.store.is_empty() && (self.is_turn_of_store || !has_clients) {
+            self.is_turn_of_store = false;
+            return self.store.pop_front();
         }
-        self.lanes[self.last_lane].pop_front()
+        self.is_turn_of_store = true;
+        (0..Space::COUNT).find_map(|_| {
+            self.last_client = (self.last_client + 1) % Space::COUNT;
+            self.clients[self.last_client].pop_front()
+        })
     }
 }
 

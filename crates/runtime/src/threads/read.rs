@@ -7,7 +7,7 @@
 //! | another get, and a prefetch | `read` |
 //! | a get of a large value | `read-large`, once the reply has space |
 //! | a scan, a page, a step of a snapshot or a scrub | `scan` |
-//! | a step of a search | `search` |
+//! | a step of a search or of the indexer | `search` |
 
 use super::StoreContext;
 use super::pace::Pace;
@@ -21,9 +21,9 @@ use flotilla_node::turn::effect::RangeJob;
 use flotilla_node::{Event, MemoryBudget, ReadJob, ReplyTo, StoreEvent, run_range};
 use flotilla_protocol::request::{Failure, Reply};
 use flotilla_storage::store::StateStore;
-use flotilla_types::{Instant, Permit};
+use flotilla_types::{Instant, Permit, Space};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 /// Only a few threads read longer values, because each thread's heap keeps freed memory.
@@ -64,12 +64,37 @@ pub(crate) struct ReadPools {
     pub(super) small: Arc<Pool>,
     large: Arc<Pool>,
     scans: Arc<Pool>,
-    searches: Arc<Pool>,
-    /// The steps of searches that wait or run may have this much memory.
-    search_memory: flotilla_types::Pool,
+    pub(super) searches: Arc<Pool>,
+    search_memory: SearchMemory,
+    /// Nobody waits for the steps of searches and of the indexer any more.
+    is_stopping: AtomicBool,
     mailbox: Arc<Mailbox>,
     pub(super) prefetched_rows: AtomicU64,
     expired_reads: AtomicU64,
+}
+
+/// That of the steps of searches that wait or run. A full pool refuses only the databases that have
+/// their even part of it.
+struct SearchMemory {
+    all: flotilla_types::Pool,
+    by_database: [flotilla_types::Pool; Space::COUNT],
+}
+
+impl SearchMemory {
+    fn new(bytes: usize) -> SearchMemory {
+        let part = |_| flotilla_types::Pool::new(bytes / usize::from(Space::DATABASES));
+        SearchMemory {
+            all: flotilla_types::Pool::new(bytes),
+            by_database: std::array::from_fn(part),
+        }
+    }
+
+    /// The last step may exceed the limit, so that small ones do not starve a large one.
+    fn reserve(&self, database: Space, bytes: usize) -> Option<[Permit; 2]> {
+        let pools = [&self.all, &self.by_database[database.index()]];
+        let has_room = pools.iter().any(|pool| !pool.is_full());
+        has_room.then(|| pools.map(|pool| pool.charge(bytes)))
+    }
 }
 
 impl ReadPools {
@@ -82,7 +107,8 @@ impl ReadPools {
             scans: Pool::start("scan", one_per_mib(256).clamp(2, 8), mailbox),
             // One step can take 80 MiB, for the largest document and its values.
             searches: Pool::start("search", one_per_mib(256).clamp(1, 8), mailbox),
-            search_memory: flotilla_types::Pool::new(budget.total_bytes / 16),
+            search_memory: SearchMemory::new(budget.search_step_bytes()),
+            is_stopping: AtomicBool::new(false),
             mailbox: Arc::clone(mailbox),
             prefetched_rows: AtomicU64::new(0),
             expired_reads: AtomicU64::new(0),
@@ -145,20 +171,24 @@ impl<S: StateStore> Readers<S> {
                 RangeJob::Scan(_) | RangeJob::Page(..) => (&pools.scans, Lane::Requests, None),
                 RangeJob::View(_) => (&pools.scans, Lane::Store, None),
                 // The node limits their number.
-                RangeJob::Index(_) => (&pools.searches, Lane::Requests, None),
+                RangeJob::Index(_) => (&pools.searches, Lane::Store, None),
                 RangeJob::Search(step) => {
                     let bytes = SEARCH_STEP_BYTES + step.bytes();
-                    let Some(permit) = pools.search_memory.reserve(bytes) else {
+                    let Some(permit) = pools.search_memory.reserve(step.database, bytes) else {
                         pools.mailbox.post(Report::Event(step.refusal()));
                         continue;
                     };
-                    (&pools.searches, Lane::Requests, Some(permit))
+                    (&pools.searches, Lane::Database(step.database), Some(permit))
                 }
             };
             let shared = Arc::clone(&self.reader.0);
             let failure = self.failure.clone();
             pool.push(lane, move |mailbox| {
                 let _permit = permit;
+                let is_step = matches!(job, RangeJob::Search(_) | RangeJob::Index(_));
+                if is_step && shared.pools.is_stopping.load(Relaxed) {
+                    return;
+                }
                 if let RangeJob::Search(step) = &job
                     && shared.clock.instant() >= step.expires
                 {
@@ -177,6 +207,7 @@ impl<S: StateStore> Readers<S> {
 
     /// Returns the store after the last read.
     pub(crate) fn finish(&mut self) -> &S {
+        self.reader.0.pools.is_stopping.store(true, Relaxed);
         for pool in self.reader.0.pools.all() {
             pool.finish();
         }

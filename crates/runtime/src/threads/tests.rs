@@ -1,5 +1,6 @@
 //! Gets and prefetches on a store whose disk answers only when the test allows it.
 
+use super::pool::Lane;
 use super::prefetch::PoolPrefetcher;
 use super::{Readers, StoreContext};
 use crate::mailbox::Report;
@@ -7,15 +8,18 @@ use bytes::Bytes;
 use flotilla_gateway::UnreadReplies;
 use flotilla_host::clock::Clock;
 use flotilla_host::data_dir::DataDir;
-use flotilla_node::{MemoryBudget, ReadJob, ReplyId, ReplyTo, StoreEvent, StoreJob, StoreWorker};
+use flotilla_node::turn::effect::{IndexJob, IndexTuning, IndexWork, RangeJob, SearchJob};
+use flotilla_node::{
+    Event, MemoryBudget, ReadJob, ReplyId, ReplyTo, StoreEvent, StoreJob, StoreWorker,
+};
 use flotilla_protocol::request::{Failure, FailureReason, Formats, Reply};
-use flotilla_state_machine::{GroupApply, MutationBatch, ReplicaState};
+use flotilla_state_machine::{GroupApply, MutationBatch, ReplicaState, ShardView};
 use flotilla_storage::store::layout::RowPrefix;
 use flotilla_storage::store::simulated::SimulatedView;
 use flotilla_storage::store::{SimulatedStore, StateStore, StoreError, WriteBatch};
 use flotilla_types::{
     Entry, EntryKind, GroupId, Key, LogIndex, Membership, Mutation, Pools, ReplicaId, ReplicaKey,
-    Term, Timestamp,
+    Space, Term, Timestamp,
 };
 use std::assert_matches;
 use std::collections::BTreeSet;
@@ -183,6 +187,71 @@ impl Setup {
         });
         replies
     }
+}
+
+/// The only thread for searches waits at the gate, and these steps behind it.
+fn queue_steps(setup: &Setup, databases: impl Iterator<Item = Option<u8>>) -> Gate {
+    let gate = Gate::closed();
+    let first = gate.clone();
+    setup.readers.pools().searches.push(Lane::Store, move |_| first.pass());
+    wait_until(|| gate.arrived() == 1);
+    let rows = Arc::new(setup.store.rows.view().expect("it is in memory"));
+    let state = ReplicaState::new(Membership::default());
+    let view = ShardView::of_stored(rows, REPLICA, &state).expect("it is intact");
+    let job = |(number, database): (u64, Option<u8>)| {
+        let (to, view) = (ReplyTo::Local(ReplyId(number)), view.clone());
+        let tuning = IndexTuning::default();
+        let Some(database) = database.and_then(Space::database) else {
+            let work = IndexWork::default();
+            return RangeJob::Index(Box::new(IndexJob { to, view, work, tuning }));
+        };
+        let (expires, task) = (setup.get(0).expires, Bytes::new());
+        #[expect(clippy::default_trait_access, reason = "this crate does not know the type")]
+        let changes = Default::default();
+        RangeJob::Search(Box::new(SearchJob { to, expires, database, view, task, changes, tuning }))
+    };
+    setup.readers.run_scans((0..).zip(databases).map(job).collect());
+    gate
+}
+
+/// The numbers of the steps that have run since the last call, in that order.
+fn ended_steps(setup: &Setup) -> Vec<u64> {
+    let mut reports = Vec::new();
+    setup.context.mailbox.take(&mut reports);
+    let number_of = |report| match report {
+        Report::Event(Event::Store(StoreEvent::PartRead {
+            to: ReplyTo::Local(ReplyId(number)),
+            reply: Reply::Shard(_),
+        })) => Some(number),
+        _ => None,
+    };
+    reports.into_iter().filter_map(number_of).collect()
+}
+
+#[test]
+fn searches_of_one_database_keep_neither_the_indexer_nor_another_database_waiting() {
+    let setup = Setup::new(1..2, 10);
+    let gate = queue_steps(&setup, [Some(0); 300].into_iter().chain([None, Some(1)]));
+    gate.open();
+    setup.readers.pools().searches.finish();
+    let ended = ended_steps(&setup);
+    assert!(ended[..3].contains(&300) && ended[..3].contains(&301), "{ended:?}");
+    assert_eq!(ended.len(), 96 + 2, "the others have found no memory");
+}
+
+#[test]
+fn stop_does_not_run_the_steps_that_wait() {
+    let mut setup = Setup::new(1..2, 10);
+    let gate = queue_steps(&setup, [Some(0), None].into_iter());
+    let pools = setup.readers.pools();
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            wait_until(|| pools.small.threads() == 0);
+            gate.open();
+        });
+        setup.readers.finish();
+    });
+    assert_eq!(ended_steps(&setup), [0; 0]);
 }
 
 fn key(number: usize) -> Key {

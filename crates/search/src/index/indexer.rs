@@ -32,8 +32,9 @@ const MARK_BYTES_MAX: usize = KEY_WORK / 16;
 const LISTED_BYTES_MAX: usize = KEY_WORK / 4;
 
 /// What the indexer may do.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Work {
+    #[default]
     All,
     /// It stops at a hash that lacks pages, because a migration may still bring them.
     AwaitPages,

@@ -53,7 +53,7 @@ fn check_indexer(IndexJob { view, work, tuning, .. }: &IndexJob) -> Result<(), S
     check_entries(view)?;
     let all_keys = ViewRows::new(view.clone().with_all_keys(), *tuning);
     for IndexUpdate { number, progress, .. } in
-        next_updates(&all_keys, &|_| *work).unwrap_or_default()
+        next_updates(&all_keys, &|database| work.in_database(database)).unwrap_or_default()
     {
         let index = view.indexes().get(number).expect("the update is from this view");
         let is_dropped = progress.is_none_or(|new| matches!(new.stage, IndexStage::Dropped { .. }));

@@ -175,8 +175,10 @@ impl World {
             self.deliver(number, Event::Answered { to: from, number: asked, body: question.body });
         }
         self.pass_to_executor(number, effects.calls, effects.garbage, effects.due_hashes);
+        let (slow_until, delay) = self.hosts[number].slow_scans;
+        let scan_delay = if self.now < slow_until { delay } else { Duration::ZERO };
         for job in effects.scans {
-            let after = Duration::from_micros(self.rng.machines.below(2_000));
+            let after = scan_delay + Duration::from_micros(self.rng.machines.below(2_000));
             self.schedule(after + read_delay, SimEvent::Scan(number, incarnation, Box::new(job)));
         }
         if let Some(running) = self.hosts[number].running() {

@@ -35,6 +35,8 @@ pub struct Host {
     pub slow_disk: (Moment, u64),
     /// Until this time, the apply thread is slower by this factor.
     pub slow_store: (Moment, u64),
+    /// Scans, searches and jobs of the indexer that begin before this time take so much longer.
+    pub slow_scans: (Moment, std::time::Duration),
     pub sickness: Sickness,
     /// Whether it has started before.
     pub exists: bool,

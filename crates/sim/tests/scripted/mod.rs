@@ -17,6 +17,7 @@ mod fleet;
 mod forced_removal;
 mod frozen_coordinator;
 mod gateway;
+mod index_load;
 mod index_rows;
 mod lost_quorum;
 mod memory;

@@ -4,8 +4,9 @@ use super::budget::Budget;
 use super::key::read_chunks;
 use super::scan::{Row, SharedView, Source};
 use crate::apply::Applier;
-use crate::format::index_rows::data_rest;
+use crate::format::index_rows::{data_rest, read_indexes};
 use crate::format::rows::decode_head;
+use crate::format::state::ReplicaState;
 use bytes::Bytes;
 use flotilla_protocol::migration::Phase;
 use flotilla_protocol::request::Reply;
@@ -62,6 +63,26 @@ impl<S: StateStore> Applier<S> {
 }
 
 impl ShardView {
+    /// All keys and indexes of a replica that does not run.
+    pub fn of_stored(
+        view: Arc<impl StoreView>,
+        replica: ReplicaKey,
+        state: &ReplicaState,
+    ) -> Result<ShardView, StoreError> {
+        let row_prefix = state.row_prefix(replica);
+        Ok(ShardView {
+            replica,
+            row_prefix,
+            slots: Slots::ALL,
+            position: Position::of(state.version),
+            clock: Timestamp(0),
+            indexes: read_indexes(&*view, row_prefix)?,
+            has_foreign_rows: false,
+            owned: state.ownership.slots,
+            view: SharedView(view),
+        })
+    }
+
     pub fn replica(&self) -> ReplicaKey {
         self.replica
     }

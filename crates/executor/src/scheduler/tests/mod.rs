@@ -283,6 +283,33 @@ fn waiting_commits_of_a_cache_stop_no_other_database() {
 }
 
 #[test]
+fn writers_that_wait_for_an_index_stop_no_queue_and_no_cache() {
+    let [indexed, plain, cache] = [0, 1, 2].map(|number| Space::database(number).unwrap());
+    let mut rig = Rig::with(|options| options.waiting_bytes_max = 100_000);
+    rig.state().cache = Some(cache);
+    rig.state().lagging_index = Some(flotilla_types::index::IndexScope {
+        id: flotilla_types::index::IndexId(1),
+        term_rules: 1,
+        database: indexed,
+        name: "i".into(),
+        has_documents: false,
+        prefixes: vec!["a:".into()],
+    });
+    let writers = Vec::from_iter((0..500).map(|number| {
+        let id = rig.submit(&format!("HSET a:{number} text {}", "x".repeat(2_000)));
+        rig.poll();
+        id
+    }));
+    let waiting = std::mem::take(&mut rig.state().requests);
+    for space in [indexed, plain, cache] {
+        let push = CallRequest { space, ..request("LPUSH jobs a") };
+        assert_eq!(rig.value(rig.submit_body(push.encode())), Integer(1), "{space:?}");
+    }
+    rig.state().requests = waiting;
+    assert_eq!(rig.value(writers[0]), Integer(1));
+}
+
+#[test]
 fn slow_call_delays_only_its_keys_and_ends_at_its_limit() {
     let mut rig = Rig::with(|options| options.limits.time_max = Duration::from_millis(20));
     // Each rewrite of the value counts as 0.16 ms.

@@ -15,6 +15,7 @@ use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
 use flotilla_protocol::scan::{ScanItem, ScanPage, ScanRequest};
 use flotilla_protocol::terms::{PackedTerms, Relief, Terms};
 use flotilla_protocol::transaction::{ShardRead, ShardReply, Vote};
+use flotilla_types::index::IndexScope;
 use flotilla_types::*;
 use futures_util::FutureExt;
 use std::cell::RefCell;
@@ -50,6 +51,7 @@ pub(super) struct State {
     /// Writes are refused, unless they are removals.
     pub(super) has_full_disk: bool,
     pub(super) cache: Option<Space>,
+    pub(super) lagging_index: Option<IndexScope>,
     /// Another client increments it before each write without a reservation.
     pub(super) hot: Option<Key>,
     /// While this is set, slow runs do not end.
@@ -494,6 +496,10 @@ impl Gateway for Node {
 
     fn limit_of(&self, database: Space) -> Option<Limit> {
         (self.0.borrow().cache == Some(database)).then_some(Limit { bytes_max: 0, is_cache: true })
+    }
+
+    fn has_lagging_index(&self, is_concerned: &dyn Fn(&IndexScope) -> bool) -> bool {
+        self.0.borrow().lagging_index.as_ref().is_some_and(is_concerned)
     }
 
     fn cluster(&self) -> ClusterId {

@@ -1,7 +1,8 @@
-//! Names the databases that fill a disk or their quota.
+//! Names the databases that fill a disk or their quota, and their halted indexes.
 
 use super::facts::Facts;
 use super::findings::Finding;
+use crate::commands::cluster::indexes::halts;
 use flotilla_types::{ByteSize, Space};
 use indicatif::HumanBytes;
 
@@ -46,4 +47,10 @@ pub(super) fn warnings(facts: &Facts) -> impl Iterator<Item = Finding> {
             )),
         })
     })
+}
+
+pub(super) fn halted_indexes(facts: &Facts) -> impl Iterator<Item = Finding> {
+    let finding =
+        |(text, fix): (_, &str)| Finding { check: "databases", text, fix: Some(fix.into()) };
+    halts(&facts.status.indexes).map(finding)
 }

@@ -101,6 +101,7 @@ pub(super) fn warnings(facts: &Facts) -> Vec<Finding> {
         .chain(layout::overloaded_leader(&facts.status))
         .chain(settings::warnings(facts))
         .chain(databases::warnings(facts))
+        .chain(databases::halted_indexes(facts))
         .chain(slow_nodes::warnings(&facts.status))
         .collect()
 }

@@ -245,7 +245,7 @@ impl View<'_> {
 
     /// The indexes for searches, in the shards that this node leads.
     pub fn indexes(&self) -> IndexReport {
-        self.shards.report_indexes()
+        self.shards.report_indexes(self.cx)
     }
 
     /// The shard of a key, and the nodes that have it.

@@ -8,10 +8,11 @@ use flotilla_protocol::databases::{
 };
 use flotilla_protocol::request::{Failure, FailureReason, Request};
 use flotilla_protocol::terms::Relief;
+use flotilla_search::Definition;
 use flotilla_state_machine::read::databases::CandidateSearch;
 use flotilla_types::{
-    ByteSize, Edit, Instant, Key, LimitFactor, LogIndex, Mutation, Operation, Pages, Slots, Space,
-    Transaction, Version,
+    ByteSize, Change, Edit, Instant, Key, LimitFactor, LogIndex, Mutation, Operation, Pages, Slots,
+    Space, Transaction, Version,
 };
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -21,6 +22,8 @@ use std::time::Duration;
 pub(super) const SILENCE_MAX: Duration = Duration::from_secs(5);
 /// Writers wait while a cache exceeds its allowance by this part, with the writes in flight.
 const MARGIN_PART: u64 = 12;
+/// Indexes get no further rows once their database has this many times its quota.
+const INDEXED_QUOTAS_MAX: u64 = 2;
 /// An eviction frees this part of the allowance in advance, so that not each write needs one.
 const ADVANCE_PART: u64 = 64;
 const ADVANCE_BYTES_MAX: usize = 256 << 10;
@@ -186,7 +189,10 @@ impl Limiter {
     }
 
     pub(crate) fn refusal(&self, request: &Request, relief: Relief) -> Option<Failure> {
-        if self.limit.is_cache || !self.is_full() || !request.adds_to(self.database) {
+        if self.limit.is_cache || !self.is_full() {
+            return None;
+        }
+        if !request.adds_to(self.database) && !self.defines_index(request) {
             return None;
         }
         // Reports lag, so this shard's growth since the last one counts too.
@@ -212,6 +218,21 @@ impl Limiter {
             )
         };
         Some(Failure::not_applied(FailureReason::DatabaseFull, detail))
+    }
+
+    /// A definition is outside of its database, but the rows of its index count there.
+    fn defines_index(&self, request: &Request) -> bool {
+        let Request::Write(Mutation { key, change: Change::Put { .. }, .. }) = request else {
+            return false;
+        };
+        key.space().is_internal() && Definition::range_of(self.database).contains(key.as_bytes())
+    }
+
+    /// `bytes` are those of the shard. Reports lag, so each shard is taken to have grown like it.
+    pub(super) fn admits_index_rows(&self, bytes: u64, cx: &Context) -> bool {
+        let growth = bytes.saturating_sub(self.allowance.bytes);
+        let total = self.total_bytes + growth * u64::from(cx.slots.shard_count());
+        self.limit.is_cache || total < self.limit.bytes_max.saturating_mul(INDEXED_QUOTAS_MAX)
     }
 
     /// Call this for each request that runs. `next` is the index of the next entry.

@@ -10,8 +10,8 @@ use flotilla_protocol::databases::{
     DatabaseStatus, DatabaseUsage, ShardUsage, Tally, Total, UsageReport, WaitCause, portion,
 };
 use flotilla_protocol::message::PeerMessage;
-use flotilla_types::Space;
 use flotilla_types::index::{IndexCounts, ShardIndex};
+use flotilla_types::{DatabaseSet, Space};
 use std::time::Duration;
 
 const WAIT_REPORT_INTERVAL: Duration = Duration::from_secs(1);
@@ -70,6 +70,18 @@ impl Replica {
             evicted_keys: counted.map_or(0, |tally| tally.evicted_keys[at]),
             ..recent.unwrap_or_default()
         }
+    }
+
+    /// Those whose indexes may get further rows.
+    pub(in crate::shards) fn databases_within_quota(&self, cx: &Context) -> DatabaseSet {
+        if self.limiters.is_empty() {
+            return DatabaseSet::ALL;
+        }
+        let is_within = |database: &Space| {
+            let limiter = self.limiters.iter().find(|limiter| limiter.database == *database);
+            limiter.is_none_or(|own| own.admits_index_rows(self.usage_of(*database).bytes, cx))
+        };
+        DatabaseSet::of(&Vec::from_iter(Space::databases().filter(is_within)))
     }
 
     fn usage(&self) -> ShardUsage {

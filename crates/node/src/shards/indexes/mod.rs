@@ -7,10 +7,10 @@
 //! |---|---|
 //! | `review` | compares the indexes of the shards with their definitions |
 //! | `pace` | what waits for the indexer: writers, and the opening of new slots |
-//! | `report` | sizes and lags, for the status and the metrics |
+//! | `report` | sizes, lags and halts, for the status and the metrics |
 
 pub(crate) mod pace;
-pub(super) mod report;
+mod report;
 mod review;
 
 use crate::shards::replica::Replica;
@@ -18,7 +18,7 @@ use crate::shards::replica::table::Replicas;
 use crate::shards::replica::waiting::Wake;
 use crate::shards::replication::store_state::StoreState;
 use crate::shards::requests::scan::ScanParts;
-use crate::turn::effect::{IndexJob, RangeJob, ReplyTo, StoreJob, Waiter};
+use crate::turn::effect::{IndexJob, IndexWork, RangeJob, ReplyTo, StoreJob, Waiter};
 use crate::turn::{Context, FollowUp, Turn};
 use flotilla_protocol::migration::{PageRequest, Phase};
 use flotilla_protocol::request::{Reply, Request};
@@ -27,19 +27,19 @@ use flotilla_protocol::transaction::{ShardRead, ShardReply, ShardWrite};
 use flotilla_protocol::watch::Listed;
 use flotilla_search::Work;
 use flotilla_state_machine::ShardView;
-use flotilla_types::index::{IndexStep, ShardIndex};
-use flotilla_types::{GroupId, Instant, Slots};
+use flotilla_types::index::{IndexScope, IndexStep, LAG_COST_MAX, ShardIndex};
+use flotilla_types::{GroupId, Instant, Slots, Space};
 use pace::Review;
 use review::Reviews;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Each has up to a few megabytes of changes in memory.
-const STEPS_MAX: usize = 4;
 const STEP_TIME_MAX: Duration = Duration::from_secs(10);
 /// With a lower lag, a shard waits for the next tick, so that more writes share a step.
 const URGENT_LAG_COST: u64 = 512 << 10;
+/// From this lag on, writers get only a share of the memory, before they have to wait with it.
+const SHARED_LAG_COST: u64 = LAG_COST_MAX / 2;
 
 /// The steps and the review in progress on this node.
 #[derive(Debug, Default)]
@@ -49,13 +49,17 @@ pub(crate) struct Indexing {
     /// By the numbers of their requests.
     steps: BTreeMap<u64, Step>,
     reviews: Reviews,
+    /// Those above [`SHARED_LAG_COST`] in any replica. It is replaced only when it changes.
+    lagging: Arc<Vec<Arc<IndexScope>>>,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Copy, Debug)]
 struct Step {
     group: GroupId,
-    work: Work,
+    work: IndexWork,
     until: Instant,
+    /// A job cannot be interrupted, so the step lasts until it has ended.
+    has_job: bool,
     /// Whether an index had marks, a backfill or a drop when the step began.
     had_work: bool,
     /// The lag that its entry removes.
@@ -83,13 +87,21 @@ enum Urgency {
 }
 
 impl Urgency {
-    fn includes(self, index: &ShardIndex, may_need_merge: bool) -> bool {
+    fn includes(self, index: &ShardIndex, work: IndexWork, may_need_merge: bool) -> bool {
         match self {
-            Urgency::Any => index.has_work() || may_need_merge,
-            Urgency::High if index.is_dropped() => false,
+            Urgency::Any => has_allowed_work(index, work) || may_need_merge,
+            Urgency::High if index.is_dropped() || !has_allowed_work(index, work) => false,
             Urgency::High => !index.is_complete() || index.lag().cost() > URGENT_LAG_COST,
         }
     }
+}
+
+fn has_allowed_work(index: &ShardIndex, work: IndexWork) -> bool {
+    if index.is_dropped() || work.in_database(index.scope.database) != Work::OnlyRemovals {
+        return index.has_work();
+    }
+    let progress = &index.state.progress;
+    progress.removals_done.max(progress.done.keys) < index.state.marked.keys
 }
 
 fn task(number: u64) -> ReplyTo {
@@ -133,15 +145,62 @@ impl Replica {
     fn has_index_work(&self, is_due: impl Fn(&ShardIndex) -> bool) -> bool {
         self.indexes().iter().any(|(_, index)| is_due(index))
     }
+
+    fn index_work(&self, store: &StoreState, cx: &Context) -> IndexWork {
+        let usual = match &self.ownership().phase {
+            _ if store.disk.is_low() => Work::OnlyRemovals,
+            Phase::Receiving(_, copied) if copied.listed != Listed::All => Work::AwaitPages,
+            _ => Work::All,
+        };
+        IndexWork { usual, within_quota: self.databases_within_quota(cx) }
+    }
+
+    /// Drops the index in this shard. The next review adds it again.
+    pub(super) fn rebuild_index(&self, number: u32, cx: &Context, turn: &mut Turn) {
+        if self.may_index(cx) && self.indexes().get(number).is_some_and(|own| !own.is_dropped()) {
+            let until = cx.now.instant + STEP_TIME_MAX;
+            propose(self.key().group, IndexStep::Drop(vec![number]), until, turn);
+        }
+    }
+
+    /// A full database still accepts writes that do not grow it, and their marks would pile up.
+    fn rebuild_outdated_indexes(&self, work: IndexWork, cx: &Context, turn: &mut Turn) {
+        for (number, index) in self.indexes().live() {
+            let database = index.scope.database;
+            if !work.within_quota.contains(database)
+                && let Some(limit) = cx.control.databases.limits.get(&database)
+                && index.lag().cost() > limit.bytes_max / u64::from(cx.slots.shard_count())
+                && index.lag().cost() > 2 * LAG_COST_MAX
+            {
+                self.rebuild_index(number, cx, turn);
+            }
+        }
+    }
 }
 
 impl Indexing {
+    /// Returns whether writers may have waited for these entries.
     #[inline]
-    pub(super) fn note_applied(&mut self, replica: &Replica, was_restoring: bool) {
+    pub(super) fn note_applied(&mut self, replica: &mut Replica, was_restoring: bool) -> bool {
         self.is_active |= !replica.indexes().is_empty();
         // The backup may have had definitions.
         if was_restoring && !replica.is_restoring() {
             self.reviews.request();
+        }
+        let index = replica.applied().index();
+        self.is_active && replica.leader.as_mut().is_some_and(|own| own.indexer.note_applied(index))
+    }
+
+    pub(crate) fn lagging(&self) -> &Arc<Vec<Arc<IndexScope>>> {
+        &self.lagging
+    }
+
+    fn find_lagging(&mut self, replicas: &Replicas) {
+        let all = replicas.values().flat_map(|replica| replica.indexes().live());
+        let lagging = all.filter(|(_, index)| index.lag().cost() > SHARED_LAG_COST);
+        let by_id: BTreeMap<_, _> = lagging.map(|(_, one)| (one.scope.id, &one.scope)).collect();
+        if !by_id.keys().eq(self.lagging.iter().map(|scope| &scope.id)) {
+            self.lagging = Arc::new(by_id.into_values().cloned().collect());
         }
     }
 
@@ -184,11 +243,17 @@ impl Indexing {
         turn: &mut Turn,
     ) {
         let has_work = self.is_active || !self.steps.is_empty() || !self.reviews.is_idle();
-        if !has_work {
+        if !has_work && self.lagging.is_empty() {
             return;
         }
+        self.find_lagging(replicas);
         let now = cx.now.instant;
         let late: Vec<_> = self.steps.extract_if(.., |_, step| step.until <= now).collect();
+        for (number, step) in &late {
+            if step.has_job {
+                self.steps.insert(*number, Step { until: now + STEP_TIME_MAX, ..*step });
+            }
+        }
         for (_, step) in late {
             let ended = EndedStep { group: step.group, end: End::Failed };
             self.end_step(ended, replicas, scans, store, cx, turn);
@@ -211,42 +276,56 @@ impl Indexing {
         let is_stopped = store.is_stuck(cx) || disk.is_log_full() || disk.is_reserve_spent();
         let mut due = Vec::new();
         for (&group, replica) in replicas.iter_mut() {
+            let Some(leader) = &replica.leader else { continue };
             // The state of an index does not show whether its segments need a merge.
-            let is_unsettled = replica.leader.as_ref().is_some_and(|own| !own.indexer.is_settled);
-            let has_work = replica.has_index_work(|index| urgency.includes(index, is_unsettled))
+            let is_unsettled = !leader.indexer.is_settled;
+            let work = replica.index_work(store, cx);
+            let has_work = replica
+                .has_index_work(|index| urgency.includes(index, work, is_unsettled))
                 && !self.is_running(group);
             let may_index = !is_stopped && replica.may_index(cx);
-            let Some(leader) = replica.leader.as_mut().filter(|_| has_work) else { continue };
+            let Some(leader) = &mut replica.leader else { continue };
+            leader.indexer.within_quota = work.within_quota;
+            if !has_work {
+                continue;
+            }
             if !may_index {
                 leader.indexer.note_stalled(now);
             } else if leader.indexer.next_at() <= now {
-                due.push((leader.indexer.next_at(), group));
+                due.push((leader.indexer.next_at(), group, work));
             }
         }
-        due.sort_by(Ord::cmp);
-        for (_, group) in due.into_iter().take(STEPS_MAX.saturating_sub(self.steps.len())) {
+        due.sort_by_key(|(since, group, _)| (*since, *group));
+        let room = cx.config.memory.index_steps_max().saturating_sub(self.steps.len());
+        for (_, group, work) in due.into_iter().take(room) {
             let replica = &replicas[&group];
-            let work = match &replica.ownership().phase {
-                _ if disk.is_low() => Work::OnlyRemovals,
-                Phase::Receiving(_, copied) if copied.listed != Listed::All => Work::AwaitPages,
-                _ => Work::All,
-            };
+            replica.rebuild_outdated_indexes(work, cx, turn);
             let number = turn.next_number();
             let until = now + STEP_TIME_MAX;
-            let had_work = replica.has_index_work(ShardIndex::has_work);
-            self.steps.insert(number, Step { group, work, until, had_work, lag_cost: 0 });
+            let had_work = replica.has_index_work(|index| has_allowed_work(index, work));
+            let step = Step { group, work, until, has_job: false, had_work, lag_cost: 0 };
+            self.steps.insert(number, step);
             turn.effects.store.push(StoreJob::ViewShard {
                 to: task(number),
                 replica: replica.key(),
+                database: Space::INTERNAL,
                 slots: Slots::default(),
                 until,
             });
         }
     }
 
-    pub(super) fn handle_view(&self, number: u64, view: ShardView, cx: &Context, turn: &mut Turn) {
-        if let Some(&Step { work, .. }) = self.steps.get(&number) {
-            let job = IndexJob { to: task(number), view, work, tuning: cx.config.index_tuning() };
+    pub(super) fn handle_view(
+        &mut self,
+        number: u64,
+        view: ShardView,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
+        if let Some(step) = self.steps.get_mut(&number) {
+            step.has_job = true;
+            let tuning = cx.config.index_tuning();
+            let job = IndexJob { to: task(number), view, work: step.work, tuning };
             turn.effects.scans.push(RangeJob::Index(Box::new(job)));
         }
     }
@@ -276,8 +355,9 @@ impl Indexing {
             {
                 let lag_cost = pace::lag_removed_by(&updates, replica.indexes());
                 let update = IndexStep::Update { reader: replica.key().replica, updates };
-                let number = propose(group, update, step.until, turn);
-                self.steps.insert(number, Step { lag_cost, ..step });
+                let until = cx.now.instant + STEP_TIME_MAX;
+                let number = propose(group, update, until, turn);
+                self.steps.insert(number, Step { until, has_job: false, lag_cost, ..step });
                 None
             }
             (Reply::Shard(ShardReply::IndexUpdates(_)), Some(_)) => {
@@ -302,15 +382,19 @@ impl Indexing {
         let now = cx.now.instant;
         let Some(replica) = replicas.get_mut(&group) else { return };
         let indexes = replica.indexes().clone();
+        // Regular reviews end with the last index, which may have been dropped to be built again.
+        if indexes.is_empty() {
+            self.reviews.request();
+        }
         let Some(leader) = &mut replica.leader else { return };
         leader.indexer.is_settled = matches!(end, End::NothingToDo { .. });
         match end {
-            End::Applied(Step { work: Work::All, lag_cost: removed, .. }) => {
-                leader.indexer.note_progress(removed, &indexes, now)
+            End::Applied(step) if step.work.usual == Work::All => {
+                leader.indexer.note_progress(step.lag_cost, &indexes, now)
             }
             End::Applied(_) => leader.indexer.note_partial_progress(now),
             // It has only looked for a merge.
-            End::NothingToDo { had_work: false } => {}
+            End::NothingToDo { had_work: false } => leader.indexer.note_idle(),
             End::NothingToDo { .. } | End::Failed => leader.indexer.note_stalled(now),
         }
         if replica.waiting.lock_waiters() > 0 {

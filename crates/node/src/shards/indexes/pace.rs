@@ -2,8 +2,8 @@
 
 use crate::shards::replica::Replica;
 use flotilla_protocol::request::Request;
-use flotilla_types::index::{IndexStage, IndexUpdate, Indexes, KEY_COST, LAG_COST_MAX};
-use flotilla_types::{Change, Edit, Instant, Mutation};
+use flotilla_types::index::{IndexStage, IndexUpdate, Indexes, KEY_COST, LAG_COST_MAX, ShardIndex};
+use flotilla_types::{Change, DatabaseSet, Edit, Instant, LogIndex, Mutation};
 use std::mem;
 use std::time::Duration;
 
@@ -13,6 +13,14 @@ const RETRY_PAUSE: Duration = Duration::from_millis(250);
 const OPENING_LAG_COST: u64 = LAG_COST_MAX / 8;
 /// New slots open without their rows if those have come no closer for this long.
 const OPENING_PATIENCE: Duration = Duration::from_secs(5);
+/// The status names the indexes with work if no step has succeeded for this long.
+const STALL_TIME_MAX: Duration = Duration::from_secs(10);
+/// Each index of a key costs the apply thread a mark. Keys with at least this many take turns.
+const CROWD_INDEXES_MIN: usize = 8;
+/// The marks of such keys that are not applied yet: some milliseconds of that thread.
+const CROWD_MARKS_MAX: usize = 16_000;
+/// They count no longer than this, because their writes may never reach the log.
+const CROWD_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// Part of the state of a leader.
 #[derive(Debug, Default)]
@@ -22,11 +30,26 @@ pub(crate) struct Indexer {
     /// Whether its last step has found nothing to do, not even a merge.
     pub(super) is_settled: bool,
     next_at: Instant,
+    /// The cost of the lag at which writers wait.
     lag_max: Option<u64>,
+    /// No writer waits for the indexes of other databases.
+    pub(super) within_quota: DatabaseSet,
+    /// The first of the steps that have all failed.
+    stalled_at: Option<Instant>,
+    crowd: Crowd,
     /// As of the last step.
     seen: Indexes,
     /// The least work that was left before the opening of new slots, and since when.
     least_backlog: Option<(Backlog, Instant)>,
+}
+
+/// The admitted writes of keys with many indexes.
+#[derive(Debug, Default)]
+struct Crowd {
+    marks: usize,
+    /// It probably has the last of them.
+    entry: LogIndex,
+    until: Instant,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -49,10 +72,49 @@ struct Backlog {
 }
 
 impl Indexer {
-    /// The cost of the lag at which writers wait.
+    #[cold]
+    pub(crate) fn delays(&self, request: &Request, indexes: &Indexes, now: Instant) -> bool {
+        let is_crowded = self.crowd.marks > CROWD_MARKS_MAX && now < self.crowd.until;
+        self.lag_max.is_some_and(|max| adds_to_lag(request, self.growing(indexes), max))
+            || is_crowded && request.has_mutation(|write| crowd_marks(write, indexes) > 0)
+    }
+
+    /// Call this for each request that runs. `next` is the index of the next entry.
+    #[cold]
+    pub(crate) fn note_request(
+        &mut self,
+        request: &Request,
+        indexes: &Indexes,
+        next: LogIndex,
+        now: Instant,
+    ) {
+        let marks: usize = request.mutations().map(|write| crowd_marks(write, indexes)).sum();
+        if marks > 0 {
+            let earlier = if now < self.crowd.until { self.crowd.marks } else { 0 };
+            self.crowd = Crowd { marks: earlier + marks, entry: next, until: now + CROWD_TIME_MAX };
+        }
+    }
+
+    /// Returns whether writers may have waited for these entries.
     #[inline]
-    pub(crate) fn lag_max(&self) -> Option<u64> {
-        self.lag_max
+    pub(super) fn note_applied(&mut self, index: LogIndex) -> bool {
+        index >= self.crowd.entry && mem::take(&mut self.crowd.marks) > CROWD_MARKS_MAX
+    }
+
+    fn growing<'a>(
+        &self,
+        indexes: &'a Indexes,
+    ) -> impl Iterator<Item = (u32, &'a ShardIndex)> + use<'a> {
+        let databases = self.within_quota;
+        indexes.live().filter(move |(_, index)| databases.contains(index.scope.database))
+    }
+
+    fn highest_lag(&self, indexes: &Indexes) -> u64 {
+        self.growing(indexes).map(|(_, index)| index.lag().cost()).max().unwrap_or(0)
+    }
+
+    pub(super) fn is_stuck(&self, now: Instant) -> bool {
+        self.stalled_at.is_some_and(|since| now >= since + STALL_TIME_MAX)
     }
 
     pub(super) fn next_at(&self) -> Instant {
@@ -63,44 +125,63 @@ impl Indexer {
     /// Nothing slows deletes and expiry, so their marks raise the limit.
     pub(super) fn note_progress(&mut self, removed_cost: u64, indexes: &Indexes, now: Instant) {
         let seen = mem::replace(&mut self.seen, indexes.clone());
-        let slowest = indexes.live().max_by_key(|(_, index)| index.lag().cost());
+        let slowest = self.growing(indexes).max_by_key(|(_, index)| index.lag().cost());
         let new_marks = slowest
             .and_then(|(number, now)| Some(now.state.marked.since(seen.get(number)?.state.marked)));
         let new_removals = new_marks.map_or(0, |marks| marks.removals);
-        let above_lag = highest_lag(indexes) + LAG_COST_MAX / 2;
+        let above_lag = self.highest_lag(indexes) + LAG_COST_MAX / 2;
         let lowered = self.lag_max.map_or(above_lag, |max| {
             (max + new_removals * KEY_COST).saturating_sub(removed_cost / 2)
         });
         self.lag_max = Some(lowered.min(above_lag).max(LAG_COST_MAX));
+        self.stalled_at = None;
         self.next_at = now;
     }
 
     /// Some marks must stay for now.
     pub(super) fn note_partial_progress(&mut self, now: Instant) {
         self.lag_max = None;
+        self.stalled_at = None;
         self.next_at = now;
     }
 
+    pub(super) fn note_idle(&mut self) {
+        self.stalled_at = None;
+    }
+
     pub(super) fn note_stalled(&mut self, now: Instant) {
+        self.stalled_at.get_or_insert(now);
         self.lag_max = None;
         self.next_at = now + RETRY_PAUSE;
     }
 }
 
-/// Whether the request stores a hash or document for an index that lags by more than `cost_max`.
-#[cold]
-pub(crate) fn adds_to_lag(request: &Request, indexes: &Indexes, cost_max: u64) -> bool {
-    let stores = |write: &Mutation| match &write.change {
+/// Whether it stores a hash or a document.
+fn stores(write: &Mutation) -> bool {
+    match &write.change {
         Change::Edit(edit) => matches!(**edit, Edit::Store { .. } | Edit::Patch { .. }),
         _ => false,
-    };
-    let mut lagging = indexes.live().filter(|(_, index)| index.lag().cost() > cost_max);
+    }
+}
+
+/// Whether the request stores a key of an index that lags by more than `cost_max`.
+fn adds_to_lag<'a>(
+    request: &Request,
+    indexes: impl Iterator<Item = (u32, &'a ShardIndex)>,
+    cost_max: u64,
+) -> bool {
+    let mut lagging = indexes.filter(|(_, index)| index.lag().cost() > cost_max);
     lagging
         .any(|(_, index)| request.has_mutation(|one| stores(one) && index.scope.has_key(&one.key)))
 }
 
-fn highest_lag(indexes: &Indexes) -> u64 {
-    indexes.live().map(|(_, index)| index.lag().cost()).max().unwrap_or(0)
+/// Zero unless it stores a key with many indexes.
+fn crowd_marks(write: &Mutation, indexes: &Indexes) -> usize {
+    if !stores(write) {
+        return 0;
+    }
+    let marks = indexes.live().filter(|(_, index)| index.scope.has_key(&write.key)).count();
+    if marks >= CROWD_INDEXES_MIN { marks } else { 0 }
 }
 
 /// The most for any one index.
@@ -123,9 +204,9 @@ impl Replica {
             awaits_review: indexer.review == Review::Due,
             backfills: 0,
             backfill_keys: 0,
-            lag_cost: highest_lag(&indexes),
+            lag_cost: indexer.highest_lag(&indexes),
         };
-        for (_, index) in indexes.live() {
+        for (_, index) in indexer.growing(&indexes) {
             if let IndexStage::Backfill { keys, .. } = index.state.progress.stage {
                 backlog.backfills += 1;
                 backlog.backfill_keys -= keys as i64;
@@ -178,7 +259,8 @@ mod tests {
     fn only_writers_of_a_lagging_index_wait_and_deletes_pass() {
         let key = |name: &'static str| Key::new(name).unwrap();
         let document = || Edit::store(Tag::of(ValueType::Json), &[], &"{}".into(), Lifetime::Clear);
-        let waits = |mutation, lag| adds_to_lag(&Request::Write(mutation), &lagging_by(lag), 100);
+        let waits =
+            |mutation, lag| adds_to_lag(&Request::Write(mutation), lagging_by(lag).live(), 100);
         assert!(waits(Mutation::edit(key("doc:1"), document()), 101));
         assert!(!waits(Mutation::edit(key("doc:1"), document()), 100));
         assert!(!waits(Mutation::edit(key("other"), document()), 101));
@@ -194,13 +276,13 @@ mod tests {
         for _ in 0..2_000 {
             lag -= STEP;
             indexer.note_progress(STEP, &lagging_by(lag), Instant::ZERO);
-            let room = indexer.lag_max().unwrap() - lag;
+            let room = indexer.lag_max.unwrap() - lag;
             assert!(room >= STEP / 2);
             lag += room;
         }
         assert_eq!(lag, LAG_COST_MAX);
         indexer.note_stalled(Instant::ZERO);
-        assert_eq!(indexer.lag_max(), None);
+        assert_eq!(indexer.lag_max, None);
     }
 
     #[test]
@@ -211,7 +293,7 @@ mod tests {
         for step in 1..100 {
             let indexes = with_marks(removals(50_000 * step.min(20)), removals(2_000 * step));
             indexer.note_progress(2_000 * KEY_COST, &indexes, Instant::ZERO);
-            assert!(indexer.lag_max().unwrap() > highest_lag(&indexes), "{step}");
+            assert!(indexer.lag_max.unwrap() > indexer.highest_lag(&indexes), "{step}");
         }
     }
 
@@ -221,10 +303,10 @@ mod tests {
         for step in 0..100 {
             let marks = MarkCount { keys: 50_000 * step, bytes: 0, removals: 50_000 * step };
             let emptied = with_marks(marks, marks).get(1).unwrap().clone();
-            let mut indexes = lagging_by(indexer.lag_max().unwrap_or(0));
+            let mut indexes = lagging_by(indexer.lag_max.unwrap_or(0));
             indexes.insert(2, emptied);
             indexer.note_progress(1_000, &indexes, Instant::ZERO);
-            assert_eq!(indexer.lag_max(), Some(LAG_COST_MAX));
+            assert_eq!(indexer.lag_max, Some(LAG_COST_MAX));
         }
     }
 

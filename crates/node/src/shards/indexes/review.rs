@@ -7,6 +7,7 @@ use super::pace::Review;
 use super::{propose, send};
 use crate::shards::replica::table::Replicas;
 use crate::turn::{Context, Turn};
+use bytes::Bytes;
 use flotilla_protocol::request::{Reply, Request};
 use flotilla_protocol::transaction::{ShardRead, ShardReply};
 use flotilla_protocol::watch::{Filter, ListPage, ListRequest, Listed};
@@ -23,6 +24,8 @@ const PAUSE: Duration = Duration::from_millis(50);
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 const PAGE_TIME_MAX: Duration = Duration::from_secs(10);
 const PAGE_BYTES: u32 = 64 << 10;
+/// The indexes without room that a node reports.
+const NAMED_MAX: usize = 1_000;
 
 #[derive(Debug, Default)]
 pub(super) struct Reviews {
@@ -31,6 +34,8 @@ pub(super) struct Reviews {
     not_before: Instant,
     due_at: Instant,
     running: Option<Pass>,
+    /// The indexes for which some shard had no room in the last one.
+    pub(super) without_room: BTreeSet<(Space, Bytes)>,
 }
 
 /// It adds the indexes of one page before it reads the next one.
@@ -40,6 +45,7 @@ struct Pass {
     groups: Vec<GroupId>,
     /// With the rules of their terms.
     defined: BTreeMap<IndexId, u8>,
+    without_room: BTreeSet<(Space, Bytes)>,
     listed: Listed,
     /// The numbers of its requests.
     awaited: BTreeSet<u64>,
@@ -54,7 +60,7 @@ impl Reviews {
     }
 
     pub(super) fn is_idle(&self) -> bool {
-        !self.is_requested && self.running.is_none()
+        !self.is_requested && self.running.is_none() && self.without_room.is_empty()
     }
 
     pub(super) fn awaits(&self, number: u64) -> bool {
@@ -75,7 +81,8 @@ impl Reviews {
         }
         let mut groups = Vec::new();
         let mut is_awaited = false;
-        let mut is_due = self.is_requested || is_active && self.due_at <= now;
+        let is_regular = is_active || !self.without_room.is_empty();
+        let mut is_due = self.is_requested || is_regular && self.due_at <= now;
         for (&group, replica) in replicas.iter_mut() {
             let may_index = replica.may_index(cx);
             let Some(leader) = replica.leader.as_mut() else { continue };
@@ -90,6 +97,9 @@ impl Reviews {
             is_due |= leader.indexer.review == Review::Due;
             groups.push(group);
         }
+        if groups.is_empty() {
+            self.without_room.clear();
+        }
         if !is_due || groups.is_empty() || self.running.is_some() || now < self.not_before {
             return;
         }
@@ -98,6 +108,7 @@ impl Reviews {
         let pass = self.running.insert(Pass {
             groups,
             defined: BTreeMap::new(),
+            without_room: BTreeSet::new(),
             listed: Listed::None,
             awaited: BTreeSet::new(),
             page_request: 0,
@@ -155,6 +166,7 @@ impl Reviews {
                 leader.indexer.review = Review::Done;
             }
         }
+        self.without_room.clone_from(&pass.without_room);
         self.due_at = now + INTERVAL;
         self.not_before = now + PAUSE;
         if must_repeat {
@@ -200,7 +212,11 @@ impl Pass {
             let indexes = replica.indexes();
             let lacking = scopes.iter().filter(|(scope, _)| indexes.find(scope.id).is_none());
             let lacking: Vec<_> = lacking.cloned().collect();
-            if !lacking.is_empty() && indexes.has_room() {
+            if !indexes.has_room() {
+                let named = lacking.iter().take(NAMED_MAX - self.without_room.len());
+                let name_of = |name| Bytes::copy_from_slice(name);
+                self.without_room.extend(named.map(|(own, _)| (own.database, name_of(&own.name))));
+            } else if !lacking.is_empty() {
                 self.awaited.insert(propose(*group, IndexStep::Add(lacking), self.until, turn));
             }
         }

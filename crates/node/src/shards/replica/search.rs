@@ -46,6 +46,7 @@ impl Serving<'_> {
                 turn.effects.store.push(StoreJob::ViewShard {
                     to,
                     replica: self.key,
+                    database: scope.database,
                     slots: scope.slots,
                     until: cx.now.instant + lifetime,
                 });
@@ -54,9 +55,10 @@ impl Serving<'_> {
                 if let Some(id) = hold {
                     turn.follow_ups.push(FollowUp::LeaveHold(self.key.group, *id));
                 }
-                let job = searches.views.get(*view).and_then(|view| {
+                let job = searches.views.get(*view).and_then(|(database, view)| {
                     let changes = changes_after(view.position(), scope, self.history)?;
-                    Some(SearchJob::new(&waiter, view, task, changes, cx.config.index_tuning()))
+                    let tuning = cx.config.index_tuning();
+                    Some(SearchJob::new(&waiter, database, view, task, changes, tuning))
                 });
                 match job {
                     Some(job) => turn.effects.scans.push(RangeJob::Search(job)),

@@ -2,6 +2,7 @@
 
 use super::Replica;
 use crate::shards::databases::limiter::Limiter;
+use crate::shards::indexes::pace::Indexer;
 use crate::shards::replica::applied::Applied;
 use crate::shards::replica::clients::Clients;
 use crate::shards::replica::kinds::{Query, ReadRequest};
@@ -39,8 +40,8 @@ pub(super) struct Serving<'a> {
     /// Set while the replica leads.
     pub(super) expiry: Option<&'a Expiry>,
     pub(super) searches: Option<&'a mut Searches>,
-    /// Set while writers wait for an index that lags by more than this.
-    pub(super) index_lag_max: Option<u64>,
+    /// `None` also without indexes.
+    pub(super) indexer: Option<&'a mut Indexer>,
     pub(super) indexes: &'a Indexes,
     pub(super) hold: &'a mut MigrationHold,
     pub(super) catch_up: Option<&'a mut CatchUp>,
@@ -54,9 +55,10 @@ impl Replica {
         &'a mut self,
         scans: &'a mut ScanParts,
     ) -> (&'a mut WaitingRequests, Serving<'a>) {
-        let index_lag_max = self.leader.as_ref().and_then(|own| own.indexer.lag_max());
-        let leader = self.leader.as_mut();
-        let (expiry, searches) = leader.map(|own| (&own.expiry, &mut own.searches)).unzip();
+        let (expiry, searches, indexer) = match &mut self.leader {
+            Some(own) => (Some(&own.expiry), Some(&mut own.searches), Some(&mut own.indexer)),
+            None => (None, None, None),
+        };
         let shard = Serving {
             key: self.key,
             row_prefix: self.row_prefix,
@@ -67,7 +69,7 @@ impl Replica {
             leader_clock: &self.leader_clock,
             expiry,
             searches,
-            index_lag_max,
+            indexer: indexer.filter(|_| !self.indexes.is_empty()),
             indexes: &self.indexes,
             hold: &mut self.hold,
             catch_up: self.catch_up.as_mut(),

@@ -161,12 +161,12 @@ impl Shards {
         let was_overdue = replica.is_clock_overdue(cx);
         replica.advance(&mut applied, cx, turn);
         replica.open_expiry(cx, turn);
-        self.indexing.note_applied(replica, was_restoring);
+        let frees_writers = self.indexing.note_applied(replica, was_restoring);
         if applied.has_new_marker || has_opened || has_new_slots {
             replica.report_garbage(turn);
         }
         self.budget.note_settled(proposed_bytes - replica.clients.proposed_bytes());
-        let may_free_keys = has_new_locks || has_new_slots || was_overdue;
+        let may_free_keys = has_new_locks || has_new_slots || was_overdue || frees_writers;
         replica.wake(Wake::Applied { may_free_keys }, &mut self.scans, cx, turn);
         if replica.has_work() {
             self.replicas.mark_dirty(group);

@@ -15,7 +15,7 @@ use flotilla_protocol::search::{HoldId, SearchRead, SearchReply};
 use flotilla_protocol::transaction::ShardReply;
 use flotilla_search::Changes;
 use flotilla_state_machine::ShardView;
-use flotilla_types::{GroupId, Instant};
+use flotilla_types::{GroupId, Instant, Space};
 use hold::SearchHold;
 use views::Views;
 
@@ -83,11 +83,11 @@ pub(super) fn begin_read(
         }
         SearchRead::Open { hold: None, .. } | SearchRead::Check { .. } => Next::Round,
         SearchRead::Evaluate { view, task } => {
-            let Some(view) = searches.views.get(*view) else {
+            let Some((database, view)) = searches.views.get(*view) else {
                 return Next::Reply(SearchReply::InDoubt);
             };
-            let job =
-                SearchJob::new(waiter, view, task, Changes::default(), cx.config.index_tuning());
+            let tuning = cx.config.index_tuning();
+            let job = SearchJob::new(waiter, database, view, task, Changes::default(), tuning);
             turn.effects.scans.push(RangeJob::Search(job));
             Next::OnThread
         }
@@ -122,6 +122,7 @@ pub(super) fn leave_hold(
 
 pub(super) fn handle_viewed(
     to: ReplyTo,
+    database: Space,
     view: ShardView,
     until: Instant,
     replicas: &mut Replicas,
@@ -130,7 +131,7 @@ pub(super) fn handle_viewed(
     let Some(searches) = replicas.find_mut(view.replica()).and_then(Replica::searches) else {
         return turn.answer(to, reply_of(SearchReply::InDoubt));
     };
-    match searches.views.add(view, until, turn.next_number()) {
+    match searches.views.add(database, view, until, turn.next_number()) {
         Some(id) => turn.answer(to, reply_of(SearchReply::Opened(id))),
         None => {
             let detail =

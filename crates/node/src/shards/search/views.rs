@@ -5,10 +5,12 @@ use flotilla_protocol::search::{Scope, ViewId};
 use flotilla_protocol::watch::{KeyChange, Position, Watched};
 use flotilla_search::{Changes, Write};
 use flotilla_state_machine::ShardView;
-use flotilla_types::Instant;
+use flotilla_types::{Instant, Space};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) const VIEWS_MAX: usize = 256;
+/// A database may always have so many, so that the searches of another do not keep it out.
+const DATABASE_VIEWS_MIN: usize = 16;
 /// A view keeps the rows in memory that a later checkpoint frees. Views from between the same two
 /// checkpoints share most of them, so only this many such periods may have views.
 const OLD_PERIODS_MAX: usize = 2;
@@ -25,6 +27,7 @@ pub(crate) struct Views {
 
 #[derive(Debug)]
 struct Open {
+    database: Space,
     view: ShardView,
     until: Instant,
     period: u64,
@@ -32,16 +35,23 @@ struct Open {
 
 impl Views {
     /// `number` begins at random, so views of other leaders do not match. `None` if it is full.
-    pub(super) fn add(&mut self, view: ShardView, until: Instant, number: u64) -> Option<ViewId> {
-        if self.open.len() == VIEWS_MAX {
+    pub(super) fn add(
+        &mut self,
+        database: Space,
+        view: ShardView,
+        until: Instant,
+        number: u64,
+    ) -> Option<ViewId> {
+        let own = self.open.values().filter(|open| open.database == database);
+        if self.open.len() >= VIEWS_MAX && own.count() >= DATABASE_VIEWS_MIN {
             return None;
         }
-        self.open.insert(ViewId(number), Open { view, until, period: self.period });
+        self.open.insert(ViewId(number), Open { database, view, until, period: self.period });
         Some(ViewId(number))
     }
 
-    pub(crate) fn get(&self, id: ViewId) -> Option<&ShardView> {
-        self.open.get(&id).map(|open| &open.view)
+    pub(crate) fn get(&self, id: ViewId) -> Option<(Space, &ShardView)> {
+        self.open.get(&id).map(|open| (open.database, &open.view))
     }
 
     pub(super) fn close(&mut self, id: ViewId) {

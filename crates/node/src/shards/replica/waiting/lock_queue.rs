@@ -7,7 +7,6 @@
 
 use super::WaitingRequests;
 use super::locks::{Holder, LOCKS_FULL};
-use crate::shards::indexes::pace::adds_to_lag;
 use crate::shards::replica::clients::Waiting;
 use crate::shards::replica::delay::Delay;
 use crate::shards::replica::kinds::{ShardRequest, WriteRequest};
@@ -471,7 +470,11 @@ impl WaitingRequests {
             if shard.catch_up.as_ref().is_some_and(|catch_up| catch_up.delays(request, cx)) {
                 return Some(Obstacle::CatchUp);
             }
-            if shard.index_lag_max.is_some_and(|max| adds_to_lag(request, shard.indexes, max)) {
+            if shard
+                .indexer
+                .as_ref()
+                .is_some_and(|own| own.delays(request, shard.indexes, cx.now.instant))
+            {
                 return Some(Obstacle::IndexLag);
             }
             for limiter in &*shard.limiters {
@@ -601,6 +604,10 @@ impl WaitingRequests {
         }
         if let Some(catch_up) = &mut shard.catch_up {
             catch_up.charge(&request);
+        }
+        if let Some(indexer) = &mut shard.indexer {
+            let next = shard.group.last_index().next();
+            indexer.note_request(&request, shard.indexes, next, cx.now.instant);
         }
         for limiter in &mut *shard.limiters {
             limiter.note_request(
