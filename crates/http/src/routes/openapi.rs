@@ -194,7 +194,7 @@ mod tests {
                     .map(|name| name.trim_start_matches("watched_").trim_start_matches("item_"))
                     .map(|name| name.trim_start_matches("archive_").trim_start_matches("database_"))
                     .map(|name| name.trim_start_matches("replicas_").trim_start_matches("shards_"))
-                    .map(|name| name.trim_start_matches("search_"))
+                    .map(|name| name.trim_start_matches("search_").trim_start_matches("acl_"))
                     .collect();
                 let taken: BTreeSet<&str> = route(method, &path)
                     .parameters()
