@@ -1,7 +1,6 @@
 //! The limits and timings of one process.
 
 use crate::memory::MemoryBudget;
-use crate::turn::effect::IndexTuning;
 use flotilla_consensus::GroupConfig;
 use flotilla_control::ShardRules;
 use flotilla_search::Scale;
@@ -47,6 +46,13 @@ pub struct NodeConfig {
     /// Of segments, and of the steps of searches and of the indexer.
     pub index_scale: Scale,
     /// A bug that the simulation plants to test its checks.
+    pub fault: Option<PlantedFault>,
+}
+
+/// What the simulation changes in searches and in the indexer.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct IndexTuning {
+    pub scale: Scale,
     pub fault: Option<PlantedFault>,
 }
 

@@ -34,7 +34,7 @@ mod time;
 pub mod turn;
 
 pub use boot::check::StartError;
-pub use config::NodeConfig;
+pub use config::{IndexTuning, NodeConfig};
 pub use memory::{MemoryBudget, MemorySettings};
 pub use node::Node;
 pub use shards::group_view::GroupView;

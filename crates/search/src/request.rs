@@ -17,7 +17,7 @@ use std::time::Duration;
 const PAGE_DEFAULT: Range<usize> = 0..10;
 
 /// What the words of a search mean. It follows the format level, because each leader parses them.
-/// The rules for words, escapes and integers belong to the entries, and so to each leader's release.
+/// The rules for words, escapes and integers belong to the entries, and so to each leader.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Edition {
     /// Without [`Feature::RedisSearches`]: dialect 2 is the default, the statistics count only the

@@ -1,6 +1,7 @@
 //! Runs the steps of searches and of the indexer on their views, on any thread.
 
-use crate::turn::effect::{IndexJob, IndexTuning, SearchJob};
+use crate::config::IndexTuning;
+use crate::turn::effect::{IndexJob, SearchJob};
 use crate::turn::event::{Event, StoreEvent};
 use bytes::Bytes;
 use flotilla_protocol::request::{Failure, FailureReason, Reply};

@@ -3,12 +3,13 @@
 
 use super::lock_check::LockCheck;
 pub(crate) use super::waiter::Waiter;
+use crate::config::IndexTuning;
 use bytes::Bytes;
 use flotilla_protocol::call::{CallJob, Question};
 use flotilla_protocol::message::PeerMessage;
 use flotilla_protocol::request::{LinkSecurity, Reply};
 use flotilla_protocol::transaction::ShardRead;
-use flotilla_search::{Changes, Scale, Work, Write};
+use flotilla_search::{Changes, Work, Write};
 use flotilla_state_machine::{
     GroupApply, PageJob, PageRead, RecoveryJob, ReplicaState, ScanJob, ShardView, ViewRead,
 };
@@ -16,8 +17,8 @@ use flotilla_storage::disk::Disk;
 use flotilla_storage::log::{LogBatch, LogError, RaftLog};
 use flotilla_storage::store::layout::RowPrefix;
 use flotilla_types::{
-    DatabaseSet, GroupId, IdSet, Instant, Key, LogIndex, NodeId, PlantedFault, ReplicaKey, ShardId,
-    Slots, Space, Timestamp,
+    DatabaseSet, GroupId, IdSet, Instant, Key, LogIndex, NodeId, ReplicaKey, ShardId, Slots, Space,
+    Timestamp,
 };
 use std::ops::Range;
 use std::sync::Arc;
@@ -81,13 +82,6 @@ pub struct SearchJob {
     pub task: Bytes,
     pub changes: Changes,
     pub tuning: IndexTuning,
-}
-
-/// What the simulation changes in searches and in the indexer.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct IndexTuning {
-    pub scale: Scale,
-    pub fault: Option<PlantedFault>,
 }
 
 /// Finds the next changes of a shard's index rows.

@@ -1,8 +1,8 @@
 //! A real state machine with one index, whose steps the test takes itself.
 
 use bytes::Bytes;
+use flotilla_node::IndexTuning;
 use flotilla_node::store_worker::ViewRows;
-use flotilla_node::turn::effect::IndexTuning;
 use flotilla_protocol::databases::DatabaseStep;
 use flotilla_protocol::restore::{RestoreState, RestoreStep};
 use flotilla_protocol::transaction::ShardWrite;

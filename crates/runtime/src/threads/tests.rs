@@ -8,7 +8,8 @@ use bytes::Bytes;
 use flotilla_gateway::UnreadReplies;
 use flotilla_host::clock::Clock;
 use flotilla_host::data_dir::DataDir;
-use flotilla_node::turn::effect::{IndexJob, IndexTuning, IndexWork, RangeJob, SearchJob};
+use flotilla_node::IndexTuning;
+use flotilla_node::turn::effect::{IndexJob, IndexWork, RangeJob, SearchJob};
 use flotilla_node::{
     Event, MemoryBudget, ReadJob, ReplyId, ReplyTo, StoreEvent, StoreJob, StoreWorker,
 };

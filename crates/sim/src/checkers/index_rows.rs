@@ -2,8 +2,9 @@
 //! order and with the same scores. Both are checked on each view of a search or of the indexer.
 
 use super::Violation;
+use flotilla_node::IndexTuning;
 use flotilla_node::store_worker::ViewRows;
-use flotilla_node::turn::effect::{IndexJob, IndexTuning, RangeJob, SearchJob};
+use flotilla_node::turn::effect::{IndexJob, RangeJob, SearchJob};
 use flotilla_search::{Output, Scan, Statistics, Step, Task, audit, next_updates, oracle};
 use flotilla_state_machine::ShardView;
 use flotilla_types::index::{IndexStage, IndexUpdate};
