@@ -108,6 +108,7 @@ pub enum ServerCommand {
     Config(Vec<Pattern>),
     Role,
     Time,
+    LastSave,
     Wait,
     WaitForSync,
     Slots,

@@ -49,6 +49,10 @@ pub(super) async fn run(
             let time = UNIX_EPOCH.elapsed().unwrap_or_default();
             Value::Array(vec![Value::bulk(time.as_secs()), Value::bulk(time.subsec_micros())])
         }
+        // Clients repeat it after `BGSAVE` until it changes.
+        ServerCommand::LastSave => {
+            Value::Integer(UNIX_EPOCH.elapsed().unwrap_or_default().as_secs() as i64)
+        }
         ServerCommand::Wait => Value::Integer(server.node.voters_min() as i64 / 2),
         // One replica of the majority stands for the local one.
         ServerCommand::WaitForSync => {

@@ -2,7 +2,7 @@
 
 use crate::Parsed::{self, Server};
 use crate::ServerCommand;
-use crate::arguments::{Arguments, NAMES_MAX, ParseResult, integer};
+use crate::arguments::{Arguments, NAMES_MAX, ParseResult, integer, syntax_error};
 use crate::table::describe::help;
 use crate::table::{NONE, commands};
 use flotilla_api::redis::{Pattern, Value};
@@ -22,6 +22,17 @@ commands! {
             "Describes the node", Parse(info);
         "time", 1, NONE, [FAST, VERBOSE], "",
             "Returns the time of the node", Parse(|_| Ok(Server(ServerCommand::Time)));
+        "save", 1, NONE, [NO_SCRIPT, NO_MULTI, VERBOSE], "",
+            "Returns at once: all writes are on disk. It writes no dump.rdb",
+            Parse(|_| Ok(Parsed::Reply(Value::OK)));
+        "bgsave", -1, NONE, [NO_SCRIPT, VERBOSE], "[SCHEDULE]",
+            "The same as SAVE, with the reply of a save in the background",
+            Parse(save_in_background);
+        "bgrewriteaof", 1, NONE, [NO_SCRIPT, VERBOSE], "",
+            "Has no effect: the node shortens its log automatically", Parse(rewrite_log);
+        "lastsave", 1, NONE, [FAST, VERBOSE], "",
+            "Returns the present time: all writes are on disk",
+            Parse(|_| Ok(Server(ServerCommand::LastSave)));
         "config", -2, NONE, [CONTAINER, VERBOSE], "",
             "Commands for settings", Parse(help);
         "config|get", -3, NONE, [VERBOSE], "pattern...",
@@ -33,6 +44,20 @@ commands! {
 
 fn info(arguments: &Arguments) -> ParseResult {
     Ok(Server(ServerCommand::Info(arguments.words.iter().take(NAMES_MAX).cloned().collect())))
+}
+
+/// Clients compare the text of this reply, and of the next one.
+fn save_in_background(arguments: &Arguments) -> ParseResult {
+    match arguments.words {
+        [] => {}
+        [word] if word.eq_ignore_ascii_case(b"schedule") => {}
+        _ => return Err(syntax_error()),
+    }
+    Ok(Parsed::Reply(Value::Status("Background saving started")))
+}
+
+fn rewrite_log(_: &Arguments) -> ParseResult {
+    Ok(Parsed::Reply(Value::Status("Background append only file rewriting started")))
 }
 
 fn config(arguments: &Arguments) -> ParseResult {

@@ -7,6 +7,9 @@ use flotilla_gateway::Gateway;
 use flotilla_types::{EventClasses, Rights, Space, parse_integer};
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 
+const EVICTION_ADVICE: &str = "can't set immutable config: limit a database with `flotilla db set \
+                               NUMBER --bytes-max SIZE`, and add --cache if it may evict keys";
+
 enum Change<'a> {
     Number(&'a AtomicI64, i64),
     Events(EventClasses),
@@ -14,6 +17,10 @@ enum Change<'a> {
 
 enum Setting<'a> {
     Fixed(String),
+    /// Any value is accepted and changes nothing, because each write is synced.
+    Durability(&'static str),
+    /// It is fixed, because each database has its own limit.
+    Eviction(&'static str),
     Number { value: &'a AtomicI64, min: i64 },
     Events,
 }
@@ -25,11 +32,11 @@ fn fixed(value: impl ToString) -> Setting<'static> {
 fn all(server: &RedisServer) -> Vec<(&'static str, Setting<'_>)> {
     let slow_log = &server.shared.tools.slow_log;
     vec![
-        ("save", fixed("")),
-        ("appendonly", fixed("yes")),
-        ("appendfsync", fixed("always")),
-        ("maxmemory", fixed(0)),
-        ("maxmemory-policy", fixed("noeviction")),
+        ("save", Setting::Durability("")),
+        ("appendonly", Setting::Durability("yes")),
+        ("appendfsync", Setting::Durability("always")),
+        ("maxmemory", Setting::Eviction("0")),
+        ("maxmemory-policy", Setting::Eviction("noeviction")),
         ("databases", fixed(Space::databases().count())),
         ("maxclients", fixed(server.options.connections_max)),
         ("timeout", fixed(0)),
@@ -47,6 +54,7 @@ pub(crate) fn get(patterns: &[Pattern], server: &RedisServer) -> Value {
     settings.retain(|(name, _)| patterns.iter().any(|pattern| pattern.matches(name.as_bytes())));
     let show = |setting| match setting {
         Setting::Fixed(value) => Value::bulk(value),
+        Setting::Durability(value) | Setting::Eviction(value) => Value::bulk(value),
         Setting::Number { value, .. } => Value::bulk(value.load(Relaxed)),
         Setting::Events => {
             Value::bulk(server.node.keyspace_events().unwrap_or(EventClasses::UNSET))
@@ -95,6 +103,9 @@ impl Setting<'_> {
         match self {
             Setting::Fixed(value) if word.eq_ignore_ascii_case(value.as_bytes()) => Ok(None),
             Setting::Fixed(_) => Err("can't set immutable config".to_owned()),
+            Setting::Durability(_) => Ok(None),
+            Setting::Eviction(value) if word.eq_ignore_ascii_case(value.as_bytes()) => Ok(None),
+            Setting::Eviction(_) => Err(EVICTION_ADVICE.to_owned()),
             Setting::Events => Ok(Some(Change::Events(EventClasses::parse(word)?))),
             Setting::Number { value, min } => match parse_integer(word) {
                 Some(number) if number >= *min => Ok(Some(Change::Number(value, number))),

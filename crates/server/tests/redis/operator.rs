@@ -163,7 +163,7 @@ fn info_and_config_describe_the_node() {
         assert_has(&client.ask("CONFIG SET notify-keyspace-events KE?").await, &["-ERR", "Ag$"]);
         let script = "CONFIG GET notify* -> *2 $22 notify-keyspace-events $5 g$xKE
             CONFIG SET maxmemory-policy noeviction -> +OK
-            CONFIG SET slowlog-max-len 5 appendfsync no -> -ERR CONFIG SET failed
+            CONFIG SET slowlog-max-len 5 databases 4 -> -ERR CONFIG SET failed
             CONFIG GET slowlog-max-len -> *2 $15 slowlog-max-len $3 128
             CONFIG SET colour red -> -ERR Unknown option
             ROLE -> *3 $6 master :0 *0
@@ -176,6 +176,29 @@ fn info_and_config_describe_the_node() {
             COMMAND LIST FILTERBY PATTERN EVAL_* -> *1 $7 eval_ro
             COMMAND LIST FILTERBY ACLCAT transaction -> *5";
         client.expect(script).await;
+        server.stop().await;
+    });
+}
+
+#[test]
+fn requests_for_durability_succeed() {
+    on_one_thread(async |directory| {
+        let (server, address) = start_with(directory.path(), |_| ()).await;
+        let mut client = Client::open(address).await;
+        let script = "SAVE -> +OK
+            BGSAVE -> +Background saving started
+            BGSAVE schedule -> +Background saving started
+            BGSAVE now -> -ERR syntax error
+            BGREWRITEAOF -> +Background append only file rewriting started
+            CONFIG SET appendonly no appendfsync everysec -> +OK
+            CONFIG GET appendfsync -> *2 $11 appendfsync $6 always";
+        client.expect(script).await;
+        assert_has(&client.ask("CONFIG SET maxmemory 1gb").await, &["-ERR", "flotilla db set"]);
+
+        let now = || std::time::UNIX_EPOCH.elapsed().expect("a later time").as_secs();
+        let before = now();
+        let saved: u64 = client.ask("LASTSAVE").await[1..].parse().expect("a time");
+        assert!((before..=now()).contains(&saved), "{saved}");
         server.stop().await;
     });
 }
