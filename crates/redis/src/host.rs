@@ -1,5 +1,6 @@
 //! What a connection needs from the server, or from the simulation.
 
+use crate::known_clients::Need;
 use crate::{Interruption, Outage, Replies, Session, TrackingStatus, UnreadProbe};
 use bytes::Bytes;
 use flotilla_api::redis::{Protocol, Value};
@@ -166,6 +167,11 @@ pub trait Tools {
     /// Whether `CLUSTER` describes the nodes. Otherwise it fails, as on a single Redis server.
     fn has_cluster_commands(&self) -> bool {
         true
+    }
+
+    /// Whether the library that the client has named has this need.
+    fn library_has(&self, _need: Need) -> bool {
+        false
     }
 
     /// Why `PING` must fail. `None` unless the node has `--strict-ping`.

@@ -28,6 +28,27 @@ fn ask(redis: &mut Redis, line: &str) -> String {
 }
 
 #[test]
+fn glide_gets_the_replies_of_resp2_in_resp3() {
+    let cluster = TestCluster::small();
+    let [mut plain, mut glide] = [0, 0].map(|node| connect(&cluster, node));
+    plain.run("FT.CREATE docs PREFIX 1 doc: SCHEMA title TEXT n NUMERIC SORTABLE");
+    plain.run("HSET doc:1 title soup n 7");
+    cluster.wait_for("the end of the backfill", || {
+        ask(&mut plain, "FT.INFO docs").contains("indexing 0").then_some(())
+    });
+    glide.pipeline(&["HELLO 3", "CLIENT SETINFO LIB-NAME GlidePy"].map(str::to_owned));
+    for line in [
+        "FT.SEARCH docs soup",
+        "FT.SEARCH docs soup WITHSCORES SORTBY n WITHSORTKEYS",
+        "FT.SEARCH docs salad",
+        "FT.INFO docs",
+        "FT._LIST",
+    ] {
+        assert_eq!(glide.run(line), plain.run(line), "{line}");
+    }
+}
+
+#[test]
 fn search_finds_the_keys_of_all_shards_through_any_node_and_after_kills() {
     let mut cluster = TestCluster::start(3);
     let mut redis = connect(&cluster, 0);

@@ -178,6 +178,10 @@ impl Tools for Observer<'_> {
         self.server.options.has_cluster_commands && self.greeting.get() == Greeting::Other
     }
 
+    fn library_has(&self, need: Need) -> bool {
+        need.applies_to(&self.listed.details().library)
+    }
+
     fn reported_outage(&self) -> Option<Outage> {
         health::reported_outage(self.server)
     }

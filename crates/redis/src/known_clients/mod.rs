@@ -25,6 +25,9 @@ pub enum Need {
     NoReplicas,
     /// It listens to only one Sentinel, which must not fail together with its node.
     OtherSentinel,
+    /// It speaks RESP3, but reads only the arrays that Valkey's search module sends in both
+    /// protocols. Other clients of RESP3 need the maps of Redis.
+    SearchArrays,
 }
 
 impl Need {
@@ -51,6 +54,8 @@ impl Need {
             Need::NoReplicas => name == "predis",
             // go-redis 9.12
             Need::OtherSentinel => starts_with(&["go-redis"]),
+            // Valkey GLIDE 2.7. The language follows, as in `GlidePy`.
+            Need::SearchArrays => starts_with(&["Glide"]),
         }
     }
 }

@@ -63,12 +63,13 @@ impl Session<'_> {
                 memory.grow(search.memory_bytes).map_err(|error| service.failure_reply(error))?;
                 let found = searcher.search(&index, &words, &search, Versions::Needless);
                 let results = found.await.map_err(reply_of)?;
-                service.admit_reply(replies::results(results, &search, self.protocol))
+                let reply = self.search_reply(|form| replies::results(results, &search, form));
+                service.admit_reply(reply)
             }
             IndexAction::Info => {
                 let (index, _memory) = self.load_index("ft.info", name, Access::Search).await?;
                 let counts = searcher.count(&index).await.map_err(reply_of)?;
-                Ok(replies::info(&index, counts, self.protocol))
+                Ok(self.search_reply(|form| replies::info(&index, counts, form)))
             }
             IndexAction::Drop | IndexAction::DropWithDocuments => {
                 let reply_of = |error| match error {
@@ -99,7 +100,7 @@ impl Session<'_> {
         };
         let listed = service.searcher().for_each(database, add).await;
         listed.map_err(|error| service.search_error(error))?;
-        Ok(Value::Set(names))
+        Ok(self.search_reply(|_| Value::Set(names)))
     }
 
     async fn delete_documents(&self, index: &Index) -> Result<(), Value> {

@@ -1,10 +1,35 @@
 //! The replies to `FT.SEARCH` and `FT.INFO`. Clients read parts of both by position.
 
+use crate::Session;
+use crate::known_clients::Need;
 use bytes::Bytes;
 use flotilla_api::redis::{Protocol, Value, format_double};
 use flotilla_search::{Content, Field, Kind, Rejection, Schema, Search, SortValue};
 use flotilla_searcher::{Counts, Index, Results};
 use flotilla_types::ValueType;
+
+impl Session<'_> {
+    /// Builds a reply in the form that the client can read.
+    pub(super) fn search_reply(&self, build: impl FnOnce(Protocol) -> Value) -> Value {
+        if self.protocol == Protocol::Resp3 && self.tools.library_has(Need::SearchArrays) {
+            return with_types_of_resp2(build(Protocol::Resp2));
+        }
+        build(self.protocol)
+    }
+}
+
+fn with_types_of_resp2(value: Value) -> Value {
+    let items: Vec<Value> = match value {
+        Value::Array(items) | Value::Set(items) => items,
+        Value::Pairs(pairs) => pairs.into_iter().flat_map(<[Value; 2]>::from).collect(),
+        Value::Map(fields) => {
+            fields.into_iter().flat_map(|(name, value)| [Value::bulk(name), value]).collect()
+        }
+        Value::Double(number) => return Value::bulk(format_double(number)),
+        other => return other,
+    };
+    Value::Array(items.into_iter().map(with_types_of_resp2).collect())
+}
 
 pub(super) fn results(results: Results, search: &Search, protocol: Protocol) -> Value {
     let Results { total, hits, mut contents } = results;

@@ -10,11 +10,12 @@ use flotilla_local_cluster::cluster::Cluster;
 use flotilla_local_cluster::polling::wait_for;
 
 const SHARDS: [u32; 2] = [1, 6];
-const PROGRAMS: [(&str, &str); 4] = [
+const PROGRAMS: [(&str, &str); 5] = [
     ("the guide", "search/guide.py"),
     ("LangGraph's store", "search/langgraph_store.py"),
     ("RedisVL's semantic cache", "search/redisvl_cache.py"),
     ("Redis OM", "search/redis_om_models.py"),
+    ("Valkey GLIDE", "search/glide_search.py"),
 ];
 
 pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()> {
