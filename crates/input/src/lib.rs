@@ -26,6 +26,7 @@ mod options;
 pub mod part;
 mod property;
 mod record;
+mod redis_files;
 mod rows;
 mod source;
 mod table;
@@ -38,7 +39,8 @@ pub use decompress::{Compression, decompress};
 pub use index::Index;
 pub use options::InputOptions;
 pub use record::Record;
-pub use source::{Source, read_at_most, refuse_redis_directory, refuse_redis_dump};
+pub use redis_files::{RedisFile, refuse_redis_directory, refuse_redis_dump};
+pub use source::{Source, read_at_most};
 
 use anyhow::bail;
 use collection::PartOrder;

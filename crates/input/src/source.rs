@@ -12,9 +12,6 @@ use zip::ZipArchive;
 /// A pipe with less data is kept in memory, so that it can be checked before the first write.
 const PIPE_BUFFER_BYTES: u64 = 16 << 20;
 
-const REDIS_DUMP_ADVICE: &str =
-    "start Redis or Valkey on it, then run `flotilla import --from redis://HOST`";
-
 pub enum Source {
     File(File),
     Memory(Bytes),
@@ -109,39 +106,4 @@ pub fn read_at_most(input: impl Read, bytes_max: usize) -> io::Result<Option<Vec
     let mut bytes = Vec::with_capacity(bytes_max + 1);
     input.take(bytes_max as u64 + 1).read_to_end(&mut bytes)?;
     Ok((bytes.len() <= bytes_max).then_some(bytes))
-}
-
-/// Returns the same bytes.
-///
-/// # Errors
-/// If they cannot be read, or are an RDB file, with the way to load it.
-pub fn refuse_redis_dump(bytes: Box<dyn Read>) -> anyhow::Result<Box<dyn Read>> {
-    let (start, bytes) = peek(bytes)?;
-    // Text can start with these names too, but the byte after the version is not UTF-8.
-    let has_name = start.starts_with(b"REDIS00") || start.starts_with(b"VALKEY");
-    if has_name && matches!(start.get(9), Some(0xfa | 0xfe)) {
-        bail!("it is a Redis dump: {REDIS_DUMP_ADVICE}");
-    }
-    Ok(bytes)
-}
-
-/// # Errors
-/// If this is a directory of Redis, or a file that is incomplete without it, with the way to load
-/// it.
-pub fn refuse_redis_directory(path: &Path) -> anyhow::Result<()> {
-    if path.to_string_lossy().ends_with(".incr.aof") {
-        bail!(
-            "it has the commands of only the latest changes: for all keys, start Redis or Valkey \
-             on its directory with `--appendonly yes`, then run `flotilla import --from \
-             redis://HOST`; for only these commands, use `redis-cli -h HOST -p PORT --pipe < FILE`"
-        );
-    }
-    for entry in path.read_dir().into_iter().flatten().flatten() {
-        let name = entry.file_name();
-        if [".rdb", ".aof", "appendonlydir"].iter().any(|end| name.to_string_lossy().ends_with(end))
-        {
-            bail!("it has the files of Redis: {REDIS_DUMP_ADVICE}");
-        }
-    }
-    Ok(())
 }

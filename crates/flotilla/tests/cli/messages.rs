@@ -109,3 +109,27 @@ fn files_of_redis_are_named() {
         }
     }
 }
+
+#[test]
+fn advice_for_a_dump_names_a_server_that_reads_its_format() {
+    let cluster = super::TestCluster::small();
+    std::fs::create_dir_all(cluster.path("data/appendonlydir")).unwrap();
+    std::fs::write(cluster.path("data/appendonlydir/a.aof.1.incr.aof"), "").unwrap();
+    for (header, server) in [
+        ("REDIS0009", "Valkey, or Redis 7.2 or later"),
+        ("REDIS0012", "Redis 7.4 or later"),
+        ("REDIS0014", "Redis 8.8 or later"),
+        ("REDIS0015", "the release of Redis or Valkey that wrote it"),
+        ("VALKEY080", "Valkey 9 or later"),
+    ] {
+        let dump = [header.as_bytes(), b"\xfa\x09redis-ver"].concat();
+        std::fs::write(cluster.path("dump.rdb"), &dump).unwrap();
+        std::fs::write(cluster.path("data/appendonlydir/a.aof.1.base.rdb"), &dump).unwrap();
+        let error = cluster.run(&["import", "dump.rdb"]).2;
+        assert!(error.contains(&format!("into {server}, then")), "{error}");
+        for path in ["data", "data/appendonlydir", "data/appendonlydir/a.aof.1.incr.aof"] {
+            let error = cluster.run(&["import", path]).2;
+            assert!(error.contains(&format!("into {server} with `--appendonly yes`")), "{error}");
+        }
+    }
+}
