@@ -57,6 +57,19 @@ fn doctor_finds_killed_and_frozen_nodes() {
 }
 
 #[test]
+fn data_without_any_backup_is_a_warning() {
+    const WARNING: &str = "warn  backups: ";
+    let cluster = TestCluster::small();
+    let report = || cluster.run(&["doctor"]).1;
+    assert!(!report().contains(WARNING));
+    assert_eq!(cluster.run(&["put", "k", "v"]).0, 0);
+    wait_for("the warning", || report().contains(WARNING).then_some(()));
+    assert_eq!(cluster.run(&["backup", "first.backup"]).0, 0);
+    let report = report();
+    assert!(report.contains("ok    shards") && !report.contains(WARNING), "{report}");
+}
+
+#[test]
 fn damage_in_the_only_voter_is_never_ok_and_leads_to_a_recovery() {
     damage_only_voter(3);
 }

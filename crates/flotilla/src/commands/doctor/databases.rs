@@ -1,4 +1,5 @@
-//! Names the databases that fill a disk or their quota, and their halted indexes.
+//! Names the databases that fill a disk or their quota, their halted indexes, and data without a
+//! backup.
 
 use super::facts::Facts;
 use super::findings::Finding;
@@ -29,6 +30,21 @@ pub(super) fn advice_for_disk(facts: &Facts) -> Option<String> {
          set {db} --bytes-max SIZE`, and add --cache if it may lose keys",
         HumanBytes(bytes)
     ))
+}
+
+/// A standby has the archive that it follows.
+pub(super) fn missing_backup(facts: &Facts) -> Option<Finding> {
+    let status = &facts.status;
+    let bytes: u64 = lasting(facts).map(|(bytes, _)| bytes).sum();
+    if bytes == 0 || status.last_backup_ms.is_some() || status.standby.is_some() {
+        return None;
+    }
+    let text = format!(
+        "the cluster has {} of data and has never had a backup; its replicas cannot undo a FLUSHALL",
+        HumanBytes(bytes)
+    );
+    let fix = "run `flotilla backup FILE` regularly, or keep `flotilla backup --follow DIR` running";
+    Some(Finding { check: "backups", text, fix: Some(fix.to_owned()) })
 }
 
 pub(super) fn warnings(facts: &Facts) -> impl Iterator<Item = Finding> {

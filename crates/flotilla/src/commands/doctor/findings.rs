@@ -102,6 +102,7 @@ pub(super) fn warnings(facts: &Facts) -> Vec<Finding> {
         .chain(settings::warnings(facts))
         .chain(databases::warnings(facts))
         .chain(databases::halted_indexes(facts))
+        .chain(databases::missing_backup(facts))
         .chain(slow_nodes::warnings(&facts.status))
         .collect()
 }
