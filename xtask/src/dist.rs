@@ -1,7 +1,8 @@
 //! Builds what is released: a static binary, an archive with manuals and completions, a Debian
 //! package, a container image, and checksums.
 //!
-//! It needs Rust, a C compiler and binutils, on Debian or Ubuntu. The result is in
+//! It needs Rust, a C compiler and binutils, on Debian or Ubuntu. It builds for the architecture of
+//! this machine, x86-64 or 64-bit Arm, because it runs the binary. The result is in
 //! `target/dist-files`.
 
 #![expect(clippy::disallowed_methods, reason = "it writes files")]
@@ -9,6 +10,7 @@
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::{Value, json};
 use std::fs;
+use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -26,6 +28,11 @@ const COMPLETIONS: [(&str, &str); 3] = [
     ("zsh", "usr/share/zsh/vendor-completions/_flotilla"),
     ("fish", "usr/share/fish/vendor_completions.d/flotilla.fish"),
 ];
+
+/// The packages have only the first: the others would hide the programs of a Redis beside them.
+const NAMES_IN_IMAGE: [&str; 5] =
+    ["flotilla", "redis-server", "redis-cli", "valkey-server", "valkey-cli"];
+const SECOND_NS: u64 = 1_000_000_000;
 
 /// Unlike the bundle in `/etc`, it lacks the private authorities of the machine that builds.
 const PUBLIC_AUTHORITIES: &str = "/usr/share/ca-certificates/mozilla";
@@ -93,13 +100,7 @@ fn build(root: &Path, target: &str, flags: &[String]) -> Result<PathBuf> {
     let arguments = ["build", "--profile", "dist", "--package", "flotilla", "--target", target];
     run_in(root, Command::new("cargo").args(arguments).env("CARGO_ENCODED_RUSTFLAGS", flags))?;
     let binary = root.join("target").join(target).join("dist/flotilla");
-    let linked = Command::new("ldd").arg(&binary).output()?;
-    let text = [linked.stdout, linked.stderr].concat();
-    ensure!(
-        String::from_utf8_lossy(&text).contains("static"),
-        "{} is not static",
-        binary.display()
-    );
+    ensure!(libraries_of(&binary)?.is_empty(), "{} is not static", binary.display());
     Ok(binary)
 }
 
@@ -226,16 +227,19 @@ fn image(binary: &Path, files: &Path, version: &str) -> Result<String> {
     let (directory, root) = (files.join("image"), files.join("image-root"));
     let blobs = directory.join("blobs/sha256");
     fs::create_dir_all(&blobs)?;
-    for directory in ["tmp", "run/flotilla", "var/lib/flotilla"] {
+    for directory in ["data", "tmp", "run/flotilla", "usr/local/bin", "var/lib/flotilla"] {
         fs::create_dir_all(root.join(directory))?;
     }
     strip(binary, &root.join("flotilla"))?;
+    for name in NAMES_IN_IMAGE {
+        symlink("/flotilla", root.join("usr/local/bin").join(name))?;
+    }
     fs::copy(files.join(LICENSES), root.join(LICENSES))?;
     copy_libraries(binary, &root)?;
     copy_authorities(&root)?;
     // Any user of `--user` can run it. New volumes get the owner and the mode of the directory.
     run_in(&root, Command::new("chmod").args(["-R", "go=u,go-w", "."]))?;
-    run_in(&root, Command::new("chmod").args(["1777", "tmp", "var/lib/flotilla"]))?;
+    run_in(&root, Command::new("chmod").args(["1777", "data", "tmp", "var/lib/flotilla"]))?;
     let owned = [
         "--owner=65532",
         "--group=65532",
@@ -270,11 +274,23 @@ fn image(binary: &Path, files: &Path, version: &str) -> Result<String> {
             "Entrypoint": ["/flotilla"],
             "Cmd": ["serve"],
             "Env": [
+                "FLOTILLA_REDIS_DIR=/data",
                 "FLOTILLA_DATA_DIR=/var/lib/flotilla",
                 "FLOTILLA_HTTP_ADDR=0.0.0.0:7070",
                 "FLOTILLA_PEER_ADDR=0.0.0.0:7071",
             ],
-            "Volumes": { "/var/lib/flotilla": {} },
+            "Volumes": { "/data": {}, "/var/lib/flotilla": {} },
+            // Some CI services wait for each exposed port, so only this one is.
+            "ExposedPorts": { "6379/tcp": {} },
+            "Healthcheck": {
+                "Test": ["CMD", "/flotilla", "health-check"],
+                "Interval": 5 * SECOND_NS,
+                "Timeout": 5 * SECOND_NS,
+                "Retries": 3,
+                // A start can convert or verify all data.
+                "StartPeriod": 3600 * SECOND_NS,
+                "StartInterval": SECOND_NS,
+            },
         },
     }))?;
     let descriptor = |kind: &str, sum: &str, bytes: u64| {
@@ -312,11 +328,16 @@ fn image(binary: &Path, files: &Path, version: &str) -> Result<String> {
     Ok(image)
 }
 
+/// For a static binary, the text and the exit code of `ldd` depend on the architecture.
+fn libraries_of(binary: &Path) -> Result<Vec<String>> {
+    let listed = String::from_utf8(Command::new("ldd").arg(binary).output()?.stdout)?;
+    Ok(listed.split_whitespace().filter(|word| word.starts_with('/')).map(str::to_owned).collect())
+}
+
 /// The static binary of a release needs none.
 fn copy_libraries(binary: &Path, root: &Path) -> Result<()> {
-    let listed = String::from_utf8(Command::new("ldd").arg(binary).output()?.stdout)?;
-    for library in listed.split_whitespace().filter(|word| word.starts_with('/')) {
-        run_in(root, Command::new("cp").args(["--dereference", "--parents", library, "."]))?;
+    for library in libraries_of(binary)? {
+        run_in(root, Command::new("cp").args(["--dereference", "--parents", &library, "."]))?;
     }
     Ok(())
 }

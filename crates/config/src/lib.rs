@@ -44,7 +44,7 @@ use std::time::Duration;
 
 const NAME_BYTES_MAX: usize = 63;
 pub const HTTP_PORT: u16 = 7070;
-const PEER_PORT: u16 = 7071;
+pub const PEER_PORT: u16 = 7071;
 pub const REDIS_PORT: u16 = 6379;
 pub const SENTINEL_PORT: u16 = 26379;
 /// In place of the address of the Redis port or the Sentinel.

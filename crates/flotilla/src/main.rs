@@ -5,6 +5,7 @@
 #![allow(clippy::disallowed_methods, reason = "this crate uses clocks, files and processes")]
 
 mod commands;
+mod image;
 mod panics;
 mod usage;
 
@@ -31,6 +32,9 @@ fn main() -> ExitCode {
     panics::exit_on_panic();
     #[cfg(target_feature = "crt-static")]
     static_binary::use_own_name_lookup();
+    if let Some(result) = image::run_other_program() {
+        return result.unwrap_or_else(|error| report(&error));
+    }
     let command_line = usage::ignore_empty_variables(usage::command());
     let matches = command_line.try_get_matches().unwrap_or_else(|error| usage::exit(&error));
     let Flotilla { command } =
@@ -39,16 +43,20 @@ fn main() -> ExitCode {
         Ok(code) => return code,
         Err(error) => error,
     };
-    match &error {
+    let code = report(&error);
+    if let CommandError::Failed(error) = &error
+        && !has_endpoint(&matches)
+        && let Some(advice) = local_nodes::advice(error)
+    {
+        warn(advice);
+    }
+    code
+}
+
+fn report(error: &CommandError) -> ExitCode {
+    match error {
         CommandError::Usage(message) => warn(message),
-        CommandError::Failed(error) => {
-            warn(format!("{error:#}"));
-            if !has_endpoint(&matches)
-                && let Some(advice) = local_nodes::advice(error)
-            {
-                warn(advice);
-            }
-        }
+        CommandError::Failed(error) => warn(format!("{error:#}")),
     }
     error.exit_code()
 }

@@ -1,12 +1,11 @@
 //! The bytes of an input: a file, a pipe, or the only file in a ZIP archive.
 
-use crate::decompress::{Compression, MAGIC_BYTES, peek};
+use crate::decompress::{Compression, MAGIC_BYTES};
 use anyhow::{Context, bail};
 use bytes::Bytes;
 use std::fs::File;
 use std::io::{self, Cursor, Read, Seek};
 use std::os::unix::fs::FileExt;
-use std::path::Path;
 use zip::ZipArchive;
 
 /// A pipe with less data is kept in memory, so that it can be checked before the first write.

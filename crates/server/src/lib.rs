@@ -12,4 +12,4 @@ pub mod earlier;
 pub mod startup;
 
 pub use startup::local_access::LocalNode;
-pub use startup::{ServerError, Started, run, serve_blocking};
+pub use startup::{Declared, ServerError, Started, run, serve_blocking};

@@ -54,8 +54,8 @@ const DEPENDENCIES: &[(&str, &str)] = &[
     ),
     (
         "server",
-        "types api storage client protocol control gateway state-machine node host config \
-         network runtime listener http redis-listener",
+        "types api storage client protocol commands control gateway state-machine node host \
+         config network runtime listener http redis-listener",
     ),
     ("console", "types api client protocol host server"),
     ("backup", "types api storage client protocol feed input console"),
@@ -66,8 +66,8 @@ const DEPENDENCIES: &[(&str, &str)] = &[
     ),
     (
         "flotilla",
-        "types allocator api storage client protocol local-cluster state-machine input node \
-         host config load runtime server console backup transfer",
+        "types allocator api storage client protocol commands local-cluster state-machine input \
+         node host config load runtime server console backup transfer",
     ),
     (
         "fuzzing",

@@ -11,7 +11,7 @@ mod value;
 
 pub use double::format_double;
 pub use pattern::Pattern;
-pub use reader::{ARGUMENTS_MAX, Frame, Reader, ShortCommand};
+pub use reader::{ARGUMENTS_MAX, Frame, Reader, ShortCommand, split_words};
 pub use reply_reader::{InvalidReply, ReplyReader};
 pub use value::{Protocol, Value};
 

@@ -269,7 +269,7 @@ fn too_many_arguments(count: usize) -> Value {
 }
 
 /// Splits a line as `redis-cli` does. `None` if a quote is not closed, or not followed by a blank.
-fn split_words(line: &[u8]) -> Option<Vec<Bytes>> {
+pub fn split_words(line: &[u8]) -> Option<Vec<Bytes>> {
     let hex = |digit: &u8| char::from(*digit).to_digit(16);
     let (mut words, mut rest) = (Vec::new(), line.trim_ascii_start());
     while !rest.is_empty() {

@@ -12,17 +12,17 @@ pub(crate) const CATEGORIES: &str = "keyspace read write set sortedset list hash
 /// mistake, which could leave a command allowed.
 const OTHER_COMMANDS: &str = "acl|dryrun acl|genpass acl|load acl|log arcount ardel ardelrange \
     arget argetrange argrep arinfo arinsert arlastitems arlen armget armset arnext arop arring \
-    arscan arseek arset asking bgrewriteaof bgsave client|pause client|reply client|unpause \
+    arscan arseek arset asking client|pause client|reply client|unpause \
     cluster|addslots cluster|addslotsrange cluster|bumpepoch cluster|count-failure-reports \
     cluster|delslots cluster|delslotsrange cluster|failover cluster|flushslots cluster|forget \
     cluster|getkeysinslot cluster|links cluster|meet cluster|migration cluster|myshardid \
     cluster|replicas cluster|replicate cluster|reset cluster|saveconfig cluster|set-config-epoch \
     cluster|setslot cluster|slaves cluster|slot-stats cluster|syncslots command|getkeysandflags \
     config|rewrite debug dump failover hotkeys hotkeys|get hotkeys|help hotkeys|reset \
-    hotkeys|start hotkeys|stop lastsave latency|doctor latency|graph latency|history \
+    hotkeys|start hotkeys|stop latency|doctor latency|graph latency|history \
     latency|reset lolwut memory|doctor memory|malloc-stats memory|purge memory|stats migrate \
     module|load module|loadex module|unload pfdebug pfselftest psync replconf replicaof restore \
-    restore-asking save script|debug shutdown slaveof swapdb sync trimslots vadd vcard vdim vemb \
+    restore-asking script|debug shutdown slaveof swapdb sync trimslots vadd vcard vdim vemb \
     vgetattr vinfo vismember vlinks vrandmember vrange vrem vsetattr vsim xcfgset xidmprecord \
     xnack";
 

@@ -5,6 +5,7 @@ use clap::CommandFactory;
 
 pub(super) fn unknown_variables() -> Vec<String> {
     let mut known = vec![lock::NAME_VARIABLE.to_owned(), lock::TOKEN_VARIABLE.to_owned()];
+    known.extend(crate::image::VARIABLES.map(str::to_owned));
     collect(&crate::Flotilla::command(), &mut known);
     let names = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
     names

@@ -15,7 +15,7 @@ mod index;
 mod lock;
 mod put;
 mod search;
-mod serve;
+pub(crate) mod serve;
 mod txn;
 mod user;
 

@@ -8,8 +8,9 @@ pub(super) mod next_steps;
 
 use super::CommandError;
 use super::environment::{unknown_variable, unknown_variables};
+use crate::image::{self, redis_server};
 use anyhow::Context;
-use clap::ArgMatches;
+use clap::{ArgMatches, FromArgMatches};
 use flotilla_api::printable;
 use flotilla_config::{
     ClientPort, ConfigError, LogFormat, PortChoice, REDIS_PORT, SENTINEL_PORT, Settings,
@@ -22,7 +23,7 @@ use flotilla_server::startup::first_access::FirstAccess;
 use flotilla_server::startup::{Started, serve_blocking};
 use flotilla_types::ByteSize;
 use logging::log_to_stderr;
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::os::unix::process::CommandExt;
 use std::process::{Command, ExitCode};
 
@@ -42,11 +43,29 @@ pub(super) fn run(settings: Settings, flags: &ArgMatches) -> Result<ExitCode, Co
     Ok(code)
 }
 
+/// The definition of its flags.
+pub(crate) fn command() -> clap::Command {
+    let program = crate::usage::ignore_empty_variables(crate::usage::command());
+    program.find_subcommand("serve").expect("this command").clone()
+}
+
+/// The settings that a node would have with these flags, and with the variables of this process.
+pub(crate) fn read_settings(flags: &[impl AsRef<OsStr>]) -> Result<Settings, CommandError> {
+    let parsed = command().no_binary_name(true).try_get_matches_from(flags);
+    let flags = parsed.unwrap_or_else(|error| crate::usage::exit(&error));
+    let settings = Settings::from_arg_matches(&flags).context("reading the flags")?;
+    settings.load(&flags).map_err(|error| usage(&error))
+}
+
 fn serve(settings: Settings, flags: &ArgMatches) -> Result<ExitCode, CommandError> {
     hide_argument("--join-token", "FLOTILLA_JOIN_TOKEN")?;
     hide_argument("--cluster-secret", "FLOTILLA_CLUSTER_SECRET")?;
     hide_argument("--first-users", "FLOTILLA_FIRST_USERS")?;
     let settings = settings.load(flags).map_err(|error| usage(&error))?;
+    let declared = redis_server::declared()?;
+    if declared.is_none() {
+        image::directory::check_for_new_cluster(&settings)?;
+    }
     if let Some(budget) = settings.memory_bytes.or_else(|| default_memory_bytes(1).ok()) {
         flotilla_allocator::adapt_to(budget);
         flotilla_allocator::keep_returning_pages(budget, measure_usage)
@@ -57,7 +76,7 @@ fn serve(settings: Settings, flags: &ArgMatches) -> Result<ExitCode, CommandErro
     for name in unknown_variables() {
         tracing::warn!("{}", unknown_variable(&name));
     }
-    match serve_blocking(settings, announce).map_err(next_steps::add_command) {
+    match serve_blocking(settings, declared, announce).map_err(next_steps::add_command) {
         Ok(()) => Ok(ExitCode::SUCCESS),
         Err(ServerError::Config(error)) => Err(usage(&error)),
         // Programs that read the log also need this error.
@@ -129,10 +148,11 @@ fn announce(started: &Started) {
     if let Some(FirstAccess { admin, .. }) = &started.first_access {
         lines.push(format!("admin token, shown only once: {}", admin.as_str()));
     }
-    lines.push(next_steps::first_connection(started));
-    let awaits_nodes = started.kind == StartKind::CreatedCluster && !started.has_cluster_secret;
-    if awaits_nodes && !next_steps::is_single_container(started) {
-        lines.push(next_steps::next_node(started));
+    if redis_server::has_started_this_node() {
+        lines.push(format!("Dashboard: http://{}", started.advertised_http));
+        lines.push(redis_server::READY.to_owned());
+    } else {
+        lines.extend(next_steps::all(started));
     }
     output::STDOUT.push(lines.join("\n") + "\n");
 }

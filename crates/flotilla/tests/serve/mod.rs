@@ -13,6 +13,7 @@ mod members;
 mod memory;
 mod output;
 mod pipeline_order;
+mod redis_server;
 mod second_cluster;
 mod sentinel;
 mod settings;

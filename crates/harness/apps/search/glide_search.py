@@ -55,7 +55,7 @@ _, nearest = search("*=>[KNN 1 @taste $wish]", params={"wish": vector(-2, 0)})
 assert list(nearest) == [b"dish:ice"], nearest
 _, by_price = search("*", sortby="price", withsortkeys=True)
 assert list(by_price.values()) == [[b"#2", ice], [b"#4", soup]], by_price
-_, scored = search("soup", withscores=True)
+_, scored = search("soup", with_scores=True)
 score, fields = scored[b"dish:soup"]
 assert float(score) > 0 and fields == soup, scored
 

@@ -4,7 +4,8 @@ use crate::{DEPLOY, Machines, WAIT_MAX, read};
 use flotilla_harness::programs::run;
 use flotilla_local_cluster::polling::wait_blocking;
 use flotilla_local_cluster::spawn_bound;
-use std::fs::{self, File};
+use std::fs::{self, File, Permissions};
+use std::os::unix::fs::{PermissionsExt, chown};
 use std::process::Command;
 
 /// With its own `/run`, the daemon does not find the containerd of the system.
@@ -43,7 +44,7 @@ fn docker(line: &str) -> String {
 
 /// One test, because the daemon and the image take most of the time.
 #[test]
-#[ignore = "needs root, iproute2, iptables, curl, redis-tools, Docker and docker-compose"]
+#[ignore = "needs root, iproute2, iptables, curl, redis-tools, Docker, docker-compose and the apps"]
 fn docker_loads_the_image_and_runs_a_node_and_the_cluster_of_compose() {
     let machines = start_daemon();
     let image = machines.directory(0).join("image.tar");
@@ -57,14 +58,20 @@ fn docker_loads_the_image_and_runs_a_node_and_the_cluster_of_compose() {
     default_command_needs_no_network_and_admits_only_the_owner(&machines);
     line_of_the_manual_ends_with_working_urls(&machines);
     each_long_command_ends_at_a_signal(&machines);
+    let health = docker("inspect --format ={{.State.Health.Status}} flotilla");
+    machines.repeat(0, &health, "=healthy");
     machines.output(0, &docker("stop flotilla"));
     compose_runs_a_cluster(&machines);
+    compose_file_for_redis_keeps_data_and_changes_its_password(&machines);
+    stand_in_refuses_directories_that_it_cannot_use(&machines);
+    testcontainers_starts_it_with_a_password(&machines);
 }
 
 fn owner_creates_a_user_for_a_redis_client(machines: &Machines, flags: &str) {
     let redis = "-e FLOTILLA_RESP_ADDR=0.0.0.0:6380 -p 127.0.0.1:6380:6380";
     machines.output(0, &docker(&format!("run -d --name one {flags} {redis} {IMAGE}")));
     machines.repeat(0, &docker("logs one"), "has created cluster");
+    machines.output(0, &docker("exec one /flotilla health-check"));
     let token = machines.output(0, &docker("exec one /flotilla user create app --write="));
     let authority = machines.output(0, &docker("exec one /flotilla cluster ca"));
     fs::write(machines.directory(0).join("ca.pem"), authority).expect("written");
@@ -123,6 +130,9 @@ fn each_long_command_ends_at_a_signal(machines: &Machines) {
         let line = format!("run -d --name one --network container:flotilla {flags} {IMAGE}");
         machines.output(0, &docker(&format!("{line} {command}")));
         machines.repeat(0, &docker("logs one"), word);
+        if command == "import" {
+            machines.output(0, &docker("exec one /flotilla health-check"));
+        }
         assert_eq!(stop(machines, "one"), code, "{command}");
     }
 }
@@ -155,4 +165,56 @@ fn compose_runs_a_cluster(machines: &Machines) {
         machines.repeat(0, &format!("redis-cli -p {port} get k"), "kept");
     }
     machines.output(0, &compose("down --timeout 0"));
+}
+
+fn compose_file_for_redis_keeps_data_and_changes_its_password(machines: &Machines) {
+    let guide = include_str!("../../../../docs/guides/redis-image.md");
+    let file = guide.split("```").find_map(|block| block.strip_prefix("yaml\n"));
+    fs::write(machines.directory(0).join("redis.yaml"), file.expect("an example"))
+        .expect("written");
+    let compose = |password: &str, line: &str| {
+        let program = format!("{AS_CLIENT} REDIS_PASSWORD={password} docker-compose");
+        machines.output(0, &format!("{program} -p app -f redis.yaml {line}"))
+    };
+    let from_outside = |line: &str| machines.output(0, &format!("redis-cli {line}"));
+
+    compose("first", "up --wait --pull never");
+    assert_eq!(compose("first", "exec -T redis redis-cli -a first set k kept"), "OK\n");
+    assert!(from_outside("get k").starts_with("NOAUTH"));
+    compose("first", "exec -T redis flotilla health-check");
+
+    // The changed command makes Compose replace the container.
+    compose("second", "up --wait --pull never");
+    assert!(from_outside("-a first get k").contains("WRONGPASS"));
+    assert_eq!(from_outside("--no-auth-warning -a second get k"), "kept\n");
+    assert!(compose("second", "exec -T redis flotilla user list").contains("default"));
+    compose("second", "down --timeout 0");
+}
+
+fn stand_in_refuses_directories_that_it_cannot_use(machines: &Machines) {
+    let directory = machines.directory(0).join("of-redis");
+    fs::create_dir(&directory).expect("created");
+    fs::set_permissions(&directory, Permissions::from_mode(0o755)).expect("changed");
+    chown(&directory, Some(999), Some(999)).expect("changed");
+    let refusal = |command: &str| {
+        let line = format!("run --rm --network none -v $PWD/of-redis:/data {IMAGE} {command}");
+        let (code, output) = machines.command(0, &docker(&line));
+        assert_eq!(code, Some(1), "{output}");
+        output
+    };
+    assert!(refusal("--requirepass x").contains("`--user 999:999`"));
+    fs::write(directory.join("dump.rdb"), "").expect("written");
+    for command in ["redis-server --requirepass x", ""] {
+        assert!(refusal(command).contains("refusing to start empty beside /data/dump.rdb"));
+    }
+}
+
+fn testcontainers_starts_it_with_a_password(machines: &Machines) {
+    let program = concat!(env!("CARGO_MANIFEST_DIR"), "/apps/image/testcontainers.js");
+    // The reaper would come from a registry.
+    let settings = "TESTCONTAINERS_RYUK_DISABLED=true TESTCONTAINERS_HOST_OVERRIDE=127.0.0.1";
+    // If our daemon failed, the library would try the sockets in `/run`.
+    let hide_others = r#"sh -c "mount -t tmpfs tmpfs /run && exec \"\$@\"" sh"#;
+    let line = format!("{hide_others} {AS_CLIENT} {settings} node {program} {IMAGE}");
+    assert!(machines.output(0, &line).contains("works with a password"));
 }

@@ -5,6 +5,7 @@
 //! DIR/node-key        the private key by which other nodes know this one
 //! DIR/local-token     for commands on this machine, if the node has no runtime directory
 //! DIR/remembered.toml the addresses of the last start
+//! DIR/declared.json   which users and limits the last `redis-server` has declared
 //! DIR/log/            the Raft log, with the node's identity; its LOCK excludes a second process
 //! DIR/store/          the state store
 //! DIR/superseded      the cluster has used another copy of the directory; the node does not start
@@ -191,6 +192,10 @@ impl DataDir {
 
     pub fn local_token_file(path: &Path) -> PathBuf {
         path.join("local-token")
+    }
+
+    pub fn declared_file(path: &Path) -> PathBuf {
+        path.join("declared.json")
     }
 
     pub fn remembered_file(path: &Path) -> PathBuf {

@@ -21,7 +21,10 @@ enum Setting<'a> {
     Durability(&'static str),
     /// It is fixed, because each database has its own limit.
     Eviction(&'static str),
-    Number { value: &'a AtomicI64, min: i64 },
+    Number {
+        value: &'a AtomicI64,
+        min: i64,
+    },
     Events,
 }
 

@@ -128,20 +128,30 @@ impl Listeners {
         self.options.reported_settings.set(settings).expect("a node starts once");
     }
 
+    /// One for each connection thread. A driver that runs can add none.
+    pub(super) fn add_relays(&self, driver: &mut Driver) -> Vec<Relay> {
+        self.waiting.iter().map(|_| driver.add_relay()).collect()
+    }
+
     /// Returns when all threads pass requests to the node.
-    pub(super) async fn serve(&mut self, driver: &mut Driver, redis: RedisService, rng: &mut Rng) {
-        let mut redis = self.accept_redis(redis, driver.runtime().handle().id(), rng);
+    pub(super) async fn serve(
+        &mut self,
+        node: &NodeHandle,
+        relays: Vec<Relay>,
+        redis: RedisService,
+        rng: &mut Rng,
+    ) {
+        let mut redis = self.accept_redis(redis, node.id(), rng);
         if let Some(sentinel) = self.sentinel.clone() {
-            spawn_in(&mut self.monitor, sentinel.monitor(driver.runtime().handle().clone()));
+            spawn_in(&mut self.monitor, sentinel.monitor(node.clone()));
         }
         if let Some(servers) = &mut self.on_loop {
-            servers.serve(driver.runtime().handle().clone(), redis.pop());
+            servers.serve(node.clone(), redis.pop());
         }
-        for thread in self.waiting.drain(..) {
+        for (thread, relay) in self.waiting.drain(..).zip(relays) {
             let (done, is_done) = oneshot::channel();
             // If the thread has panicked, the loop notices that and ends.
-            let _ =
-                thread.send(NodeStarted { relay: driver.add_relay(), redis: redis.pop(), done });
+            let _ = thread.send(NodeStarted { relay, redis: redis.pop(), done });
             let _ = is_done.await;
         }
     }

@@ -3,6 +3,7 @@
 pub(crate) mod boot;
 mod certificates;
 mod damaged_store;
+mod declared;
 mod early_probes;
 mod error;
 pub mod first_access;
@@ -16,6 +17,7 @@ mod second_cluster;
 mod sockets;
 mod stop;
 
+pub use declared::Declared;
 pub use error::ServerError;
 
 use boot::{OpenedNode, start_up};
@@ -124,20 +126,22 @@ pub fn run<'a>(
     on_started: impl FnOnce(&Started) + 'a,
     shutdown: impl Future<Output = ()> + 'a,
 ) -> LocalBoxFuture<'a, Result<(), ServerError>> {
-    run_boxed(config, Box::new(on_started), Box::pin(shutdown))
+    run_boxed(config, None, Box::new(on_started), Box::pin(shutdown))
 }
 
 /// A generic or async function would compile the whole server again in each crate that calls it.
 fn run_boxed<'a>(
     config: ServerConfig,
+    declared: Option<Declared>,
     on_started: Box<dyn FnOnce(&Started) + 'a>,
     shutdown: LocalBoxFuture<'a, ()>,
 ) -> LocalBoxFuture<'a, Result<(), ServerError>> {
-    Box::pin(start_and_serve(config, on_started, shutdown))
+    Box::pin(start_and_serve(config, declared, on_started, shutdown))
 }
 
 async fn start_and_serve(
     config: ServerConfig,
+    declared: Option<Declared>,
     on_started: impl FnOnce(&Started),
     mut shutdown: LocalBoxFuture<'_, ()>,
 ) -> Result<(), ServerError> {
@@ -162,10 +166,21 @@ async fn start_and_serve(
     let key = opened.key.clone();
     let mut driver = start.start_node(opened, &data_dir, &listeners)?;
     start.remember_settings();
-    listeners.serve(&mut driver, redis, &mut start.rng).await;
+    let relays = listeners.add_relays(&mut driver);
     let runtime = driver.runtime();
     let https_works = start.wait_for_https(runtime.handle());
     let mut tasks = start.spawn_tasks(&runtime, sockets.peer, key, data_dir.clone());
+    let mut running = driver.run();
+    if let Some(declared) = declared {
+        // Redis clients wait in the backlog, so a password of the last start never admits them.
+        start.progress.set("applying the users and limits of the settings");
+        tokio::select! {
+            () = &mut shutdown => return Ok(()),
+            stopped = &mut running => return stopped.map(drop).map_err(ServerError::Fatal),
+            applied = declared.apply(runtime.handle(), data_dir.path()) => applied?,
+        }
+    }
+    listeners.serve(runtime.handle(), relays, redis, &mut start.rng).await;
     let client_ports = listeners.client_ports();
     spawn_in(&mut tasks, Box::pin(client_ports.close_before_removal(runtime.handle().clone())));
 
@@ -192,7 +207,7 @@ async fn start_and_serve(
         pending().await
     };
     let stopped = tokio::select! {
-        stopped = driver.run() => stopped,
+        stopped = running => stopped,
         reason = runtime.links().superseded() => {
             Err(superseded::record(&start.config.data_dir, &reason))
         }
@@ -215,7 +230,11 @@ async fn start_and_serve(
 ///
 /// # Errors
 /// If a setting is invalid, and as [`run`].
-pub fn serve_blocking(settings: Settings, on_started: fn(&Started)) -> Result<(), ServerError> {
+pub fn serve_blocking(
+    settings: Settings,
+    declared: Option<Declared>,
+    on_started: fn(&Started),
+) -> Result<(), ServerError> {
     signals::end_on_panic();
     file_limit::raise();
     let runtime = local_runtime().map_err(failed_to("start the runtime"))?;
@@ -226,8 +245,8 @@ pub fn serve_blocking(settings: Settings, on_started: fn(&Started)) -> Result<()
             () = &mut signal => return Ok(()),
             checked = early_probes::check(settings) => checked?,
         };
-        config.prints_secrets = io::stdout().is_terminal();
-        run(config, on_started, signal).await
+        config.prints_secrets = io::stdout().is_terminal() && declared.is_none();
+        run_boxed(config, declared, Box::new(on_started), Box::pin(signal)).await
     });
     // A name lookup that hangs must not keep the process alive.
     runtime.shutdown_background();

@@ -40,10 +40,11 @@ pub(super) fn missing_backup(facts: &Facts) -> Option<Finding> {
         return None;
     }
     let text = format!(
-        "the cluster has {} of data and has never had a backup; its replicas cannot undo a FLUSHALL",
+        "the cluster has {} of data and has never had a backup; replicas cannot undo a FLUSHALL",
         HumanBytes(bytes)
     );
-    let fix = "run `flotilla backup FILE` regularly, or keep `flotilla backup --follow DIR` running";
+    let fix =
+        "run `flotilla backup FILE` regularly, or keep `flotilla backup --follow DIR` running";
     Some(Finding { check: "backups", text, fix: Some(fix.to_owned()) })
 }
 

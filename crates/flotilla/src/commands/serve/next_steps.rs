@@ -4,11 +4,14 @@ use flotilla_api::printable::{self, shell_word};
 use flotilla_config::PortChoice;
 use flotilla_config::loopback::is_loopback;
 use flotilla_local_cluster::free_addresses;
+use flotilla_node::boot::StartKind;
 use flotilla_server::{ServerError, Started};
 
 const MORE_NODES: &str = "Start two more nodes to survive the loss of one.";
 const MORE_REPLICAS: &str = "Each key has only one copy. To survive the loss of a node, run \
                              `flotilla cluster set-replicas 3`, and start two more nodes.";
+const IN_PLACE_OF_REDIS: &str = "Clients need TLS and a token. To stand in for Redis' image, use \
+                                 the command `redis-server --requirepass PASSWORD`.";
 const TOKEN_ADVICE: &str = "On this machine, `flotilla cluster join-token --nodes 2` prints a \
                             TOKEN that lets them join, and `flotilla user create` adds users.";
 
@@ -17,16 +20,30 @@ pub(crate) fn sudo() -> &'static str {
     if std::env::var_os("SUDO_USER").is_some() { "sudo " } else { "" }
 }
 
+/// How to connect, and for a new cluster, how to add a node.
+pub(super) fn all(started: &Started) -> Vec<String> {
+    let mut lines = Vec::new();
+    let awaits_nodes = started.kind == StartKind::CreatedCluster && !started.has_cluster_secret;
+    if awaits_nodes && started.requires_tls && crate::image::redis_directory().is_some() {
+        lines.push(IN_PLACE_OF_REDIS.to_owned());
+    }
+    lines.push(first_connection(started));
+    if awaits_nodes && !is_single_container(started) {
+        lines.push(next_node(started));
+    }
+    lines
+}
+
 /// Whether the node listens on all addresses, but advertises loopback, as behind the published
 /// ports of a container. No node outside can join it.
-pub(super) fn is_single_container(started: &Started) -> bool {
+fn is_single_container(started: &Started) -> bool {
     started.http.ip().is_unspecified()
         && is_loopback(&started.advertised_http)
         && is_loopback(&started.advertised_peer)
 }
 
 /// The URLs for a Redis client and for a browser.
-pub(super) fn first_connection(started: &Started) -> String {
+fn first_connection(started: &Started) -> String {
     let mut lines = Vec::new();
     if started.requires_credentials && is_single_container(started) {
         let advice = "On this machine or in this container, `flotilla user create` prints a TOKEN.";
@@ -46,7 +63,7 @@ pub(super) fn first_connection(started: &Started) -> String {
 }
 
 /// How to start a second node with the same listeners and settings.
-pub(super) fn next_node(started: &Started) -> String {
+fn next_node(started: &Started) -> String {
     let http = &started.advertised_http;
     let is_local = is_loopback(http);
     if is_local != is_loopback(&started.advertised_peer) {
