@@ -55,7 +55,14 @@ jobs:
   packages:
     if: github.ref_type == 'tag'
     needs: check
-    runs-on: ubuntu-latest
+    # The build runs its own binary, so each architecture needs a runner of its kind.
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - { architecture: amd64, runner: ubuntu-latest }
+          - { architecture: arm64, runner: ubuntu-24.04-arm }
+    runs-on: ${{ matrix.runner }}
     container: rust:1.100.1-bookworm
     timeout-minutes: 90
     steps:
@@ -66,6 +73,6 @@ jobs:
         run: rustup component add llvm-tools && cargo xtask dist
       - uses: actions/upload-artifact@v7
         with:
-          name: flotilla-${{ github.ref_name }}
+          name: flotilla-${{ github.ref_name }}-${{ matrix.architecture }}
           path: target/dist-files
           if-no-files-found: error
