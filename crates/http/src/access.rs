@@ -37,6 +37,8 @@ pub(super) struct Caller {
     /// The user, with its token. `None` for requests with all rights.
     pub(super) user: Option<(String, TokenHash)>,
     pub(super) kind: CallerKind,
+    /// The list of users that accepted its password may have been out of date.
+    needs_current_password: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,19 +67,40 @@ impl KnownCredentials {
 
 impl Caller {
     pub(super) fn with_all_rights() -> Caller {
-        Caller { rights: Rights::ADMIN, user: None, kind: CallerKind::Client }
+        Caller::new(Rights::ADMIN, None, CallerKind::Client)
+    }
+
+    fn new(rights: Rights, user: Option<(String, TokenHash)>, kind: CallerKind) -> Caller {
+        Caller { rights, user, kind, needs_current_password: false }
     }
 
     pub(super) fn is_still_admin(&self, backend: &dyn Backend) -> bool {
-        self.user.as_ref().is_none_or(|(_, token)| {
-            backend.user_of(*token).is_some_and(|(_, rights)| rights.is_admin)
+        self.still_has(backend, |rights| rights.is_admin)
+    }
+
+    /// Whether the user still exists, and may use the route to read the range. Long responses check
+    /// this again.
+    pub(super) fn may_still_read(
+        &self,
+        backend: &dyn Backend,
+        route: Route<'_>,
+        range: &KeyRange,
+    ) -> bool {
+        self.still_has(backend, |rights| {
+            rights.allows_range(KeyAccess::Read, range)
+                && (!rights.has_rules() || check_equivalents(route, rights).is_ok())
         })
     }
 
-    /// Whether the user still exists and may read the range. Long responses check this again.
-    pub(super) fn may_still_read(&self, backend: &dyn Backend, range: &KeyRange) -> bool {
-        let allows = |(_, rights): (String, Rights)| rights.allows_range(KeyAccess::Read, range);
-        self.user.as_ref().is_none_or(|(_, token)| backend.user_of(*token).is_some_and(allows))
+    fn still_has(&self, backend: &dyn Backend, allows: impl Fn(&Rights) -> bool) -> bool {
+        let Some((name, token)) = &self.user else { return true };
+        if self.needs_current_password {
+            let users = backend.users();
+            if !users.get(name).is_some_and(|user| user.password_hashes().contains(token)) {
+                return false;
+            }
+        }
+        backend.user_of(*token).is_some_and(|(_, rights)| allows(&rights))
     }
 }
 
@@ -154,7 +177,7 @@ fn password_login(
 fn caller_of_certificate(server: &HttpServer, key: TokenHash) -> Result<Caller, Problem> {
     if let Some(id) = server.backend.member_of(key) {
         let user = Some((format!("(node {id})"), key));
-        return Ok(Caller { rights: Rights::default(), user, kind: CallerKind::Member(id) });
+        return Ok(Caller::new(Rights::default(), user, CallerKind::Member(id)));
     }
     let identity = identify_user(key, &*server.backend);
     let unknown = "no user has this client certificate, or it is not valid now: create one \
@@ -173,7 +196,9 @@ fn caller_of_header(
     };
     let login = name.as_ref().and_then(|name| password_login(server, name, &secret, client));
     if let Some(token) = login.as_ref().and_then(|login| server.options.passwords.token_of(login)) {
-        return caller_of(identify_user(token, &*server.backend), token, WRONG_PASSWORD);
+        let needs_current_password = server.backend.may_lack_users();
+        let caller = caller_of(identify_user(token, &*server.backend), token, WRONG_PASSWORD)?;
+        return Ok(Caller { needs_current_password, ..caller });
     }
     let token = match Token::parse(secret.trim()) {
         Ok(token) => TokenHash(token.sha256()),
@@ -185,13 +210,13 @@ fn caller_of_header(
     };
     if server.options.secret_token == Some(token) {
         let user = Some(("(cluster secret)".to_owned(), token));
-        return Ok(Caller { rights: Rights::default(), user, kind: CallerKind::Joiner });
+        return Ok(Caller::new(Rights::default(), user, CallerKind::Joiner));
     }
     let identity = identify(token, client, &server.options, &*server.backend);
     let has_no_user = matches!(identity, Identity::Unverified | Identity::Unknown);
     if has_no_user && server.backend.is_join_token(token)? {
         let user = Some(("(join token)".to_owned(), token));
-        return Ok(Caller { rights: Rights::default(), user, kind: CallerKind::Joiner });
+        return Ok(Caller::new(Rights::default(), user, CallerKind::Joiner));
     }
     caller_of(identity, token, "unknown token: it was revoked, or belongs to another cluster")
 }
@@ -201,7 +226,7 @@ fn caller_of(identity: Identity, token: TokenHash, unknown: &str) -> Result<Call
     match identity {
         Identity::Local => Ok(Caller::with_all_rights()),
         Identity::User { name, rights } => {
-            Ok(Caller { rights, user: Some((name, token)), kind: CallerKind::Client })
+            Ok(Caller::new(rights, Some((name, token)), CallerKind::Client))
         }
         Identity::Unverified => Err(Problem::new(ErrorCode::NotReady, USERS_UNKNOWN)),
         Identity::Unknown => Err(unauthorized(unknown)),

@@ -17,6 +17,9 @@ pub const JOIN_TOKEN_LIFETIME: Duration = Duration::from_secs(86_400);
 pub const REFUSALS_MAX: u32 = 10;
 /// The name of [`Identity::Local`].
 pub const LOCAL_USER: &str = "(local)";
+/// Stands for the Redis connections that needed no password before the user `default` got one. That
+/// user keeps it like a removed password. No secret has this hash.
+pub const NO_PASSWORD: TokenHash = TokenHash([0; 32]);
 /// The error for [`Identity::Unverified`].
 pub const USERS_UNKNOWN: &str = "this node cannot verify the credentials: it has just \
                                         started, or is cut off; try again shortly";

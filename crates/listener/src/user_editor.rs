@@ -5,6 +5,7 @@
 //! was current.
 
 use crate::Users;
+use crate::access::NO_PASSWORD;
 use crate::passwords::{PasswordChecker, new_salt};
 use flotilla_commands::acl::{self, DEFAULT_USER, PasswordDigest, Rule, UserRules};
 use flotilla_gateway::{Gateway, Retry, requests};
@@ -24,6 +25,9 @@ const REQUEST_TIME_MAX: Duration = Duration::from_secs(5);
 /// How long a change waits until all nodes have it.
 const SPREAD_TIME_MAX: Duration = Duration::from_secs(1);
 const PAUSE: Duration = Duration::from_millis(5);
+const MAY_HAVE_TOKEN: &str = "it has or had a client certificate, so 'resetpass', 'reset' and \
+                              'nopass' could leave a token valid: first replace its credentials \
+                              with `flotilla user rotate --now`";
 
 pub struct UserEditor<'a> {
     pub node: &'a dyn Gateway,
@@ -144,7 +148,7 @@ impl UserEditor<'_> {
         let existing = || old.cloned().ok_or_else(|| EditError::UnknownUser(name.clone()));
         let salt = old.and_then(|old| old.passwords.as_ref()).map(|passwords| passwords.salt);
         let no_passwords = salt.map(|salt| Passwords { salt, hashes: Vec::new() });
-        let new = match edit {
+        let mut new = match edit {
             Edit::Delete(_) => return Ok(None),
             // Redis begins with this user.
             Edit::Change(UserRules { rules, .. }) if old.is_none() && name == DEFAULT_USER => {
@@ -191,9 +195,16 @@ impl UserEditor<'_> {
                 new
             }
         };
-        let must_be_new = matches!(edit, Edit::Create(_) | Edit::Insert { .. });
-        if must_be_new && old.is_some_and(|old| *old != new) {
-            return Err(EditError::Exists(name.clone()));
+        if let (Some(old), Edit::Create(_) | Edit::Insert { .. }) = (old, edit) {
+            new.previous_tokens.clone_from(&old.previous_tokens);
+            return if *old == new { Ok(Some(new)) } else { Err(EditError::Exists(name.clone())) };
+        }
+        if old.is_none() && name == DEFAULT_USER && new.passwords.is_some() {
+            self.keep_previous(&mut new, NO_PASSWORD);
+        }
+        // Connections that `off` has logged out must not return with `on`.
+        if new.is_disabled || old.is_some_and(|old| old.is_disabled) {
+            new.previous_tokens.clear();
         }
         Ok(Some(new))
     }
@@ -213,11 +224,19 @@ impl UserEditor<'_> {
         let mut takes_any_password = false;
         let mut password_rules = Vec::new();
         for rule in rules {
+            let ends_all = matches!(rule, Rule::ResetPasswords | Rule::NoPassword);
+            if ends_all && user.token.is_some() {
+                // After a rotation from a certificate to a token, `has_certificate` stays set.
+                if user.has_certificate && user.issuer.is_none() {
+                    return Err(invalid(name, MAY_HAVE_TOKEN));
+                }
+                user.previous_tokens.clear();
+            }
             // For a Redis client, a token is one of its passwords.
             let token = user.token.filter(|_| !user.has_certificate);
             let ends_token = match rule {
                 Rule::RemovePassword(digest) => token == Some(TokenHash(digest.0)),
-                rule => token.is_some() && matches!(rule, Rule::ResetPasswords | Rule::NoPassword),
+                _ => token.is_some() && ends_all,
             };
             if ends_token {
                 user.token = None;

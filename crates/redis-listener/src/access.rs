@@ -7,7 +7,9 @@ use flotilla_api::Token;
 use flotilla_api::redis::Value;
 use flotilla_commands::{Caller, Credentials};
 use flotilla_config::Scripts;
-use flotilla_listener::access::{Identity, LOCAL_USER, REFUSALS_MAX, USERS_UNKNOWN, identify};
+use flotilla_listener::access::{
+    Identity, LOCAL_USER, NO_PASSWORD, REFUSALS_MAX, USERS_UNKNOWN, identify,
+};
 use flotilla_listener::audit::AuditLine;
 use flotilla_listener::clients::Client;
 use flotilla_listener::passwords::PasswordLogin;
@@ -36,8 +38,11 @@ pub(super) struct Access<'a> {
     refusals: u32,
     has_lacked_credentials: Cell<bool>,
     has_old_token: bool,
-    /// It began when the user `default` needed no password. As in Redis, it stays that user.
-    was_trusted: bool,
+    /// `token` is the hash of a password.
+    has_password: bool,
+    /// A confirmed list of users has accepted this login: its password was current, or it needed
+    /// none. Only such a login outlasts a change of passwords.
+    is_confirmed: bool,
     is_turned_away: bool,
 }
 
@@ -62,7 +67,8 @@ impl<'a> Access<'a> {
             refusals: 0,
             has_lacked_credentials: Cell::new(false),
             has_old_token: false,
-            was_trusted: false,
+            has_password: false,
+            is_confirmed: false,
             is_turned_away: false,
         }
     }
@@ -80,30 +86,30 @@ impl<'a> Access<'a> {
         self.caller = None;
         let token = self.token.or(self.client_key);
         self.activity.note_token(token);
+        let node = &self.server.node;
+        // This comes first, because the list may be confirmed after the lookup.
+        let may_confirm = !self.is_confirmed && !node.may_lack_users();
         self.identity = self.identify(token);
-        if token.is_none() {
-            self.keep_trust();
+        self.has_old_token = token.is_some_and(|token| node.is_old_token(token));
+        if self.has_old_token && self.has_password && !self.is_confirmed {
+            self.identity = Identity::Unknown;
         }
-        self.has_old_token = token.is_some_and(|token| self.server.node.is_old_token(token));
+        if name_of(&self.identity).is_some() {
+            self.is_confirmed |= may_confirm;
+        } else if token.is_none()
+            && self.is_confirmed
+            && let Some((name, rights)) = node.user_of(NO_PASSWORD)
+        {
+            self.identity = Identity::User { name, rights };
+        }
         match name_of(&self.identity) {
             Some(_) => self.client.mark_authenticated(),
             None => self.client.mark_unauthenticated(),
         }
     }
 
-    fn keep_trust(&mut self) {
-        if name_of(&self.identity).is_some() {
-            self.was_trusted = true;
-        } else if self.was_trusted
-            && let Some(user) = self.server.node.users().get(DEFAULT_USER)
-        {
-            let rights = user.rights.clone();
-            self.identity = Identity::User { name: DEFAULT_USER.to_owned(), rights };
-        }
-    }
-
     fn set_token(&mut self, token: Option<TokenHash>) {
-        self.was_trusted = false;
+        self.is_confirmed = false;
         self.token = token;
         self.checked = None;
         self.refresh();
@@ -119,9 +125,9 @@ impl<'a> Access<'a> {
         }
     }
 
-    /// Whether an administrator has done what makes Redis ask for a password.
+    /// A stored user always needs credentials. Otherwise a client could avoid its rules.
     fn is_default_closed(&self) -> bool {
-        self.server.node.users().get(DEFAULT_USER).is_some_and(|user| user.is_extended())
+        self.server.node.users().contains_key(DEFAULT_USER)
     }
 
     fn password_login(&self, Credentials { user, token }: &Credentials) -> Option<PasswordLogin> {
@@ -201,6 +207,7 @@ impl User for Access<'_> {
             (Some(name), user)
                 if user.as_ref().is_none_or(|user| *user == name || user == DEFAULT_USER) =>
             {
+                self.has_password = password.is_some();
                 self.set_token(token);
                 Ok(())
             }
@@ -219,6 +226,7 @@ impl User for Access<'_> {
     }
 
     fn log_out(&mut self) {
+        self.has_password = false;
         self.set_token(None);
     }
 

@@ -4,7 +4,7 @@
 use crate::{Session, Transport, TransportError};
 use bytes::Bytes;
 use flotilla_api::redis::Value;
-use flotilla_commands::{Blocking, Invocation};
+use flotilla_commands::{Blocking, Invocation, Parsed};
 use flotilla_protocol::request::{Cause, Failure, FailureReason};
 use flotilla_types::{Counter, PoolId, planted_bug};
 use std::pin::pin;
@@ -66,10 +66,8 @@ async fn wait(
         let failure = Failure::not_applied(FailureReason::Overloaded, detail);
         return Ok(Some(service.failure_reply(failure)));
     };
-    let name = invocation.command.name;
     let is_pop = command.awaited.is_element();
-    // Invalidations leave while it waits, so each try tracks the keys again.
-    let tracked = session.tracking.is_on().then(|| invocation.clone());
+    let Invocation { command: row, words } = invocation.clone();
     let mut waiter =
         service.shared.blocked().join(&*service.node, command, session.call_of(vec![invocation]));
     let mut counted = None;
@@ -79,12 +77,21 @@ async fn wait(
             return Ok(None);
         }
         if session.user.rights().is_none()
-            && let Err(error) = session.user.check_login(name)
+            && let Err(error) = session.user.check_login(row.name)
         {
             return Ok(Some(error));
         }
-        if let Some(Invocation { command, words }) = &tracked {
-            session.tracking.begin_command(command, words, &mut *session.user);
+        // The rights may have changed during the wait.
+        let parsed = Parsed::NeedsExecutor;
+        let node = &*service.node;
+        if let Err(error) =
+            session.user.check_rights(row.name, row, &words, &parsed, session.database, node)
+        {
+            return Ok(Some(error));
+        }
+        // Invalidations leave while it waits, so each try tracks the keys again.
+        if session.tracking.is_on() {
+            session.tracking.begin_command(row, &words, &mut *session.user);
         }
         let began = service.node.now();
         let result = presence.poll_during(pin!(waiter.attempt(session)), transport).await;

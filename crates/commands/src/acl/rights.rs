@@ -112,16 +112,16 @@ fn spells_admin(rights: &Rights) -> bool {
 /// The same rights, spelled out. Only those of an administrator then spell one.
 fn spelled(rights: &Rights) -> Rights {
     let mut spelled = Rights { is_admin: false, ..rights.clone() };
+    // One rule allows both to publish and to subscribe.
+    spelled.channels.get_or_insert_with(|| overlaps(rights));
     if rights.is_admin {
         spelled.read = vec![Bytes::new()];
         spelled.write = vec![Bytes::new()];
         spelled.channels = Some(vec![Bytes::new()]);
         spelled.commands = vec![rule(true, ALL)];
-    } else if rights.commands.is_empty() || spells_admin(rights) {
+    } else if rights.commands.is_empty() || spells_admin(&spelled) {
         spelled.commands = vec![rule(true, ALL), rule(false, "@admin")];
     }
-    // One rule allows both to publish and to subscribe.
-    spelled.channels.get_or_insert_with(|| overlaps(rights));
     spelled
 }
 

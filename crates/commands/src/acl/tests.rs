@@ -78,6 +78,28 @@ fn only_all_rights_spell_an_administrator() {
 }
 
 #[test]
+fn rule_without_effect_makes_no_administrator() {
+    let prefixes = [&[][..], &[""], &["a"], &["a", ""]]
+        .map(|list| Vec::from_iter(list.iter().copied().map(Bytes::from)));
+    let commands = ["+@all", "+@all -keys", "+@read"].map(|text| parse_commands(text).unwrap());
+    let mut rng = Rng::new(1);
+    for _ in 0..2_000 {
+        let rights = Rights {
+            read: prefixes[rng.below(4) as usize].clone(),
+            write: prefixes[rng.below(4) as usize].clone(),
+            channels: prefixes.get(rng.below(6) as usize).cloned(),
+            commands: commands.get(rng.below(4) as usize).cloned().unwrap_or_default(),
+            ..Rights::default()
+        };
+        let line = Description::of(&rights).line();
+        for (old, rules) in [(Some(&rights), "+get"), (Some(&rights), "alldbs"), (None, &*line)] {
+            let new = apply(old, &parse(rules).unwrap().rules);
+            assert!(!new.is_ok_and(|new| new.is_admin), "{rights:?}: {rules}");
+        }
+    }
+}
+
+#[test]
 fn description_gives_the_same_rights() {
     let words: Vec<&str> =
         "~* %R~* ~a* %R~b* %W~b* %W~c* &* &n* resetkeys resetchannels +@all -@all \

@@ -5,10 +5,23 @@ use crate::redis::Redis;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use flotilla_api::redis::Value;
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpStream;
 
 const FILE: &str = "\u{feff}# from Redis\r\nuser default on >first ~* &* +@all\r\n\r\n\
     user worker on >work ~* &jobs:* +@all -flushall -flushdb -incrby \r\n\
     user former off >work ~* +@all";
+const CERTIFICATE: &str = "-----BEGIN CERTIFICATE-----
+MIIBbzCCARWgAwIBAgIUPkc1cN/T1lrLZT+NCXHT9H+As9AwCgYIKoZIzj0EAwIw
+DDEKMAgGA1UEAwwBeDAgFw0yNzAxMDkxOTQ3MDVaGA8yMTI2MTIxNjE5NDcwNVow
+DDEKMAgGA1UEAwwBeDBZMBMGByqGSM49AgEGCCqGSM49AwEHA0IABIIeDm08cn3H
+Du2mTuCm5vFofY7XrF0nb74PpuaHDI8oNonhv/jW6OLvLxiDK715t+FHjNoUdMCJ
+Y3BPW/4YVSqjUzBRMB0GA1UdDgQWBBQsV3axfeebIDGhnuuLUZnCRYIaPTAfBgNV
+HSMEGDAWgBQsV3axfeebIDGhnuuLUZnCRYIaPTAPBgNVHRMBAf8EBTADAQH/MAoG
+CCqGSM49BAMCA0gAMEUCIQDw/v8lYORjz7YDgHx9a6ahD2/g/+npOWudU9sOYYto
+AgIgPIkaBnFjFCKeZoxTvtFZtOcEbE2Mt7+2K8e2G/zoqKc=
+-----END CERTIFICATE-----
+";
 
 impl TestCluster {
     fn import_users(&self, file: &str, flags: &[&str]) -> (i32, String, String) {
@@ -24,6 +37,29 @@ impl TestCluster {
     fn status_for(&self, credentials: &str, line: &str) -> u16 {
         let header = format!("Authorization: Basic {}\r\n", BASE64_STANDARD.encode(credentials));
         self.request(line, &header, b"").status
+    }
+
+    /// A node answers `LOADING` instead until its list of users is confirmed.
+    fn wait_for_logout(&self, redis: &mut Redis) {
+        self.wait_for("a logout", || {
+            matches!(redis.try_run("ACL WHOAMI"), Value::Error(error) if error.contains("NOAUTH"))
+                .then_some(())
+        });
+    }
+
+    /// Returns the lines after the first event.
+    fn watch_as(&self, credentials: &str) -> impl Iterator<Item = String> + use<> {
+        let mut socket = TcpStream::connect(self.spec(0).http).expect("a connection");
+        socket.set_read_timeout(Some(crate::WAIT_MAX)).expect("a timeout");
+        let header = format!("Authorization: Basic {}", BASE64_STANDARD.encode(credentials));
+        let request = format!(
+            "GET /v1/watch?prefix=s HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\
+             {header}\r\n\r\n"
+        );
+        socket.write_all(request.as_bytes()).expect("sent");
+        let mut lines = BufReader::new(socket).lines().map(|line| line.expect("a line"));
+        assert!(lines.any(|line| line.starts_with("event:")));
+        lines
     }
 }
 
@@ -116,10 +152,12 @@ fn rotation_reaches_all_nodes_and_keeps_connections() {
     connected.run("GET a");
     let replace = ["user", "password", "app", "--now"];
     assert_eq!(cluster.pipe(b"newest", &replace).1, "password set\n");
-    assert_error(&mut connected, "GET a", "NOAUTH");
+    assert!(matches!(connected.try_run("GET a"), Value::Error(_)));
+    cluster.wait_for_logout(&mut connected);
     let mut connected = cluster.log_in(1, "app newest");
     assert_eq!(admin.run("ACL DELUSER app absent"), Value::Integer(1));
-    assert_error(&mut connected, "GET a", "NOAUTH");
+    assert!(matches!(connected.try_run("GET a"), Value::Error(_)));
+    cluster.wait_for_logout(&mut connected);
 }
 
 #[test]
@@ -139,4 +177,104 @@ fn single_backup_has_the_users() {
     assert_eq!(other.json(users), cluster.json(users));
     other.log_in(0, token.trim());
     assert_error(&mut other.log_in(0, "worker work"), "FLUSHALL", "NOPERM");
+}
+
+#[test]
+fn off_and_urgent_changes_log_out() {
+    let cluster = TestCluster::small();
+    let token = cluster.succeed(&["user", "create", "root", "--admin"]);
+    let mut admin = cluster.log_in(0, token.trim());
+    admin.run("ACL SETUSER app on >old ~* +@all");
+    let mut idle = cluster.log_in(0, "app old");
+    admin.run("ACL SETUSER app off");
+    admin.run("ACL SETUSER app resetpass >new on");
+    assert_error(&mut idle, "GET a", "NOAUTH");
+
+    for is_urgent in [false, true] {
+        let mut anonymous = Redis::at(cluster.redis_address());
+        anonymous.run("GET a");
+        admin.run("ACL SETUSER default >first -flushall");
+        anonymous.run("GET a");
+        assert_error(&mut anonymous, "FLUSHALL", "NOPERM");
+        if is_urgent {
+            assert_eq!(cluster.pipe(b"second", &["user", "password", "default", "--now"]).0, 0);
+        } else {
+            admin.run("ACL SETUSER default off");
+            admin.run("ACL SETUSER default on");
+        }
+        assert_error(&mut anonymous, "GET a", "NOAUTH");
+        cluster.succeed(&["user", "delete", "default"]);
+    }
+
+    cluster.succeed(&["user", "create", "default", "--read=a"]);
+    for rule in [">third", "<third", "-flushall"] {
+        admin.run(&format!("ACL SETUSER default {rule}"));
+        assert_error(&mut Redis::at(cluster.redis_address()), "FLUSHALL", "NOAUTH");
+    }
+}
+
+#[test]
+fn reset_leaves_no_token_of_a_former_certificate_user() {
+    let cluster = TestCluster::small();
+    let file = cluster.path("client.pem").display().to_string();
+    std::fs::write(&file, CERTIFICATE).expect("written");
+    cluster.succeed(&["user", "create", "app", "--read=", "--cert", &file]);
+    let rotate = |flags: &[&str]| cluster.run(&[&["user", "rotate", "app"], flags].concat());
+    assert_eq!(rotate(&[]).0, 0);
+    let mut admin = Redis::at(cluster.redis_address());
+    for rule in ["resetpass", "reset", "off nopass"] {
+        assert_error(&mut admin, &format!("ACL SETUSER app {rule}"), "user rotate --now");
+    }
+    let token = rotate(&["--now"]).1;
+    let mut app = cluster.log_in(0, token.trim());
+    admin.run("ACL SETUSER app resetpass");
+    assert_error(&mut app, "GET a", "NOAUTH");
+}
+
+#[test]
+fn new_rules_hold_for_waiting_clients_and_logs_hide_passwords() {
+    let cluster = TestCluster::small();
+    let mut admin = Redis::at(cluster.redis_address());
+    admin.run("ACL SETUSER app on >secret ~* &* +@all -flushall");
+    let mut watch = cluster.watch_as("app:secret");
+    let mut app = cluster.log_in(0, "app secret");
+    let pop = std::thread::spawn(move || assert_error(&mut app, "BLPOP jobs 0", "NOPERM"));
+    cluster.wait_for("a blocked client", || {
+        format!("{:?}", admin.run("INFO clients")).contains("blocked_clients:1").then_some(())
+    });
+    admin.run("ACL SETUSER app -@all");
+    admin.run("RPUSH jobs one");
+    admin.run("SET s hidden");
+    pop.join().expect("a refusal");
+    assert_eq!(admin.run("LLEN jobs"), Value::Integer(1));
+    assert!(!watch.any(|line| line.contains("hidden")));
+
+    admin.run("CONFIG SET slowlog-log-slower-than 0");
+    assert_error(&mut admin, "ACL SETUSER >hunter2", "invalid name");
+    let log = format!("{:?}", admin.run("SLOWLOG GET"));
+    assert!(log.contains("SETUSER") && !log.contains("hunter2"), "{log}");
+}
+
+#[test]
+fn logins_at_an_outdated_node_end_when_it_catches_up() {
+    let mut cluster = TestCluster::start_with(3, &["--shards", "1", "--insecure"]);
+    let mut admin = Redis::at(cluster.redis_address());
+    admin.run("ACL SETUSER app on >old ~* +@all");
+    cluster.log_in(2, "app old");
+    cluster.stop(2);
+    admin.run("ACL SETUSER app resetpass >new");
+    admin.run("ACL SETUSER default >secret");
+    cluster.kill_all();
+    cluster.restart(2);
+    let address = cluster.spec(2).resp.expect("a Redis port");
+    cluster.wait_for("the Redis port", || TcpStream::connect(address).ok());
+    let mut outdated = [cluster.log_in(2, "app old"), Redis::at(address)];
+    for redis in &mut outdated {
+        redis.run("ACL WHOAMI");
+    }
+    cluster.restart(0);
+    cluster.restart(1);
+    for redis in &mut outdated {
+        cluster.wait_for_logout(redis);
+    }
 }

@@ -6,6 +6,7 @@ use crate::access::{Caller, forbidden};
 use crate::request::HttpRequest;
 use crate::response::{Response, problem_of};
 use crate::response_body::{Next, Step, StepFuture};
+use crate::route::Route;
 use bytes::Bytes;
 use flotilla_api::{ErrorCode, Problem};
 use flotilla_feed::{CollectionCopy, error_block};
@@ -63,7 +64,7 @@ impl Rows {
 
     async fn next_block(&mut self) -> Result<Bytes, Problem> {
         let block = self.copy.next_block().await.map_err(feed_problem)?.encode();
-        if !self.caller.may_still_read(&*self.server.backend, &self.range) {
+        if !self.caller.may_still_read(&*self.server.backend, Route::KvGet(""), &self.range) {
             return Err(forbidden());
         }
         self.server.metrics.count_bytes_out(block.len() as u64);

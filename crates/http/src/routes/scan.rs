@@ -10,6 +10,7 @@ use crate::access::{Caller, forbidden};
 use crate::request::HttpRequest;
 use crate::response::{Response, problem_of};
 use crate::response_body::{Next, Step, StepFuture};
+use crate::route::Route;
 use flotilla_api::Problem;
 use flotilla_api::http::{
     LIMIT_DEFAULT, LIMIT_MAX, NDJSON_CONTENT_TYPE, Pieces, ScanParameters, SharedItem,
@@ -174,10 +175,9 @@ impl Lines {
     }
 
     async fn next(self) -> Step {
-        if !self
-            .caller
-            .as_ref()
-            .is_some_and(|caller| caller.may_still_read(&*self.server.backend, &self.request.range))
+        let backend = &*self.server.backend;
+        let range = &self.request.range;
+        if !self.caller.as_ref().is_some_and(|one| one.may_still_read(backend, Route::Scan, range))
         {
             return Step { bytes: error_line(&forbidden()).into(), next: Next::Abort };
         }

@@ -7,6 +7,7 @@ use crate::access::{Caller, forbidden};
 use crate::request::HttpRequest;
 use crate::response::{EVENT_STREAM, Response, problem_of};
 use crate::response_body::{Next, Step, StepFuture};
+use crate::route::Route;
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use bytes::Bytes;
@@ -123,7 +124,7 @@ impl Events {
                 }
             }
         }
-        if !self.caller.may_still_read(&*self.server.backend, &self.range) {
+        if !self.caller.may_still_read(&*self.server.backend, Route::Watch, &self.range) {
             return None;
         }
         let space = budget.charge(pieces.memory_bytes());
@@ -197,7 +198,7 @@ pub(super) async fn get_after_change(
         let found = get.await.map_err(problem_of)?;
         let response = collection::response(request, key.clone(), found, &condition).await?;
         let caller = request.caller.as_ref().ok_or_else(forbidden)?;
-        if !caller.may_still_read(&*server.backend, &filter.range()) {
+        if !caller.may_still_read(&*server.backend, Route::KvGet(""), &filter.range()) {
             return Err(forbidden());
         }
         if response.status != unchanged || Instant::now() >= deadline {

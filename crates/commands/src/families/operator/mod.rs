@@ -77,7 +77,7 @@ commands! {
             "Returns the user of the connection", Parse(|_| call(OperatorCommand::WhoAmI));
         "acl|setuser", -3, NONE, [ADMIN, NO_SCRIPT, VERBOSE], "user [rule...]",
             "Creates or changes a user", Parse(users::set),
-            secrets_from: 3;
+            secrets_from: 2;
         "acl|getuser", 3, NONE, [ADMIN, NO_SCRIPT, VERBOSE], "user",
             "Returns the rules of a user", Parse(users::get);
         "acl|deluser", -3, NONE, [ADMIN, NO_SCRIPT, VERBOSE], "user...",

@@ -5,6 +5,7 @@ use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use flotilla_api::{ErrorCode, Problem};
 use flotilla_commands::acl::{PREFIXES_MAX, PasswordDigest, Rule, parse_commands};
+use flotilla_listener::access::NO_PASSWORD;
 use flotilla_listener::passwords::ITERATIONS;
 use flotilla_listener::user_editor::PASSWORDS_MAX;
 use flotilla_network::tls::{hash_of_issuer, is_authority, pem_of};
@@ -138,7 +139,8 @@ impl UserDocument {
     }
 
     pub(super) fn for_people(name: &str, user: &User, now: Timestamp) -> UserDocument {
-        let end = user.previous_tokens.iter().map(|(_, until)| *until).max();
+        let replaced = user.previous_tokens.iter().filter(|(token, _)| *token != NO_PASSWORD);
+        let end = replaced.map(|(_, until)| *until).max();
         let shows_passwords = user.passwords.is_some() || user.token.is_none();
         UserDocument {
             old_token_ends_ms: end.filter(|end| *end > now).map(|end| end.0),
