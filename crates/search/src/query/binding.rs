@@ -3,21 +3,21 @@
 use super::Dialect;
 use super::scanner::number_length;
 
-/// The place of an expression.
+/// The operator of which an expression is the operand.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Operand {
+pub(super) enum Inside {
     /// The whole query, or the content of parentheses.
-    OfNothing,
+    Nothing,
     /// After `~`.
-    OfOptional,
+    Optional,
     /// After `-`.
-    OfNot,
+    Not,
     /// After `@field:`.
-    OfField,
+    Field,
     /// After another unit.
-    OfAnd,
+    And,
     /// After `|`.
-    OfOr,
+    Or,
 }
 
 /// What follows a unit, if it can continue an expression.
@@ -41,16 +41,16 @@ impl Next {
     }
 }
 
-impl Operand {
+impl Inside {
     /// Whether it continues with what follows.
     pub(super) fn includes(self, next: Next, dialect: Dialect) -> bool {
         match (dialect, self) {
-            (_, Operand::OfNothing) => true,
-            (Dialect::One, Operand::OfOptional) => next != Next::Tilde,
-            (Dialect::One, Operand::OfNot) => matches!(next, Next::Bar | Next::OtherUnit),
-            (Dialect::One, Operand::OfField | Operand::OfAnd) => next == Next::Bar,
-            (Dialect::One, Operand::OfOr) => false,
-            (Dialect::Two, Operand::OfOr) => next != Next::Bar,
+            (_, Inside::Nothing) => true,
+            (Dialect::One, Inside::Optional) => next != Next::Tilde,
+            (Dialect::One, Inside::Not) => matches!(next, Next::Bar | Next::OtherUnit),
+            (Dialect::One, Inside::Field | Inside::And) => next == Next::Bar,
+            (Dialect::One, Inside::Or) => false,
+            (Dialect::Two, Inside::Or) => next != Next::Bar,
             (Dialect::Two, _) => false,
         }
     }

@@ -11,7 +11,7 @@
 //!
 //! The dialects differ in where an expression ends. `binding` has those rules.
 
-use super::binding::{Next, Operand};
+use super::binding::{Inside, Next};
 use super::pattern::{Pattern, Stars};
 use super::scanner::{Scanner, Starred, number_length};
 use super::{Dialect, Distance, Form, Nearest, Node, Query, Settings, Term};
@@ -81,7 +81,7 @@ impl<'a> Parser<'a> {
 
     fn query(mut self) -> Result<Query, Error> {
         if !self.scanner.peek().is_empty() {
-            self.query.root = self.expression(Operand::OfNothing)?.unwrap_or(Node::Nothing);
+            self.query.root = self.expression(Inside::Nothing)?.unwrap_or(Node::Nothing);
         }
         if self.scanner.skip_pair("=>", "[") {
             self.nearest()?;
@@ -92,19 +92,19 @@ impl<'a> Parser<'a> {
         Ok(Query { expanded_bytes: self.scanner.expanded_bytes, ..self.query })
     }
 
-    fn expression(&mut self, operand: Operand) -> Parsed {
+    fn expression(&mut self, inside: Inside) -> Parsed {
         let mut all = Vec::from_iter(self.unit()?);
         let mut any = Vec::new();
         while let Some(next) = Next::of(self.scanner.peek())
-            && operand.includes(next, self.scanner.dialect)
+            && inside.includes(next, self.scanner.dialect)
         {
             if next == Next::Bar {
                 self.scanner.expect("|")?;
                 any.extend(self.all_of(std::mem::take(&mut all)));
-                any.extend(self.expression(Operand::OfOr)?);
+                any.extend(self.expression(Inside::Or)?);
             } else {
                 all.extend(any_of(std::mem::take(&mut any)));
-                all.extend(self.expression(Operand::OfAnd)?);
+                all.extend(self.expression(Inside::And)?);
             }
         }
         Ok(any_of(any).or(self.all_of(all)))
@@ -125,12 +125,12 @@ impl<'a> Parser<'a> {
         let first_distance = self.query.distances.len();
         let is_number = number_length(self.scanner.peek()) > 0;
         let node = if !is_number && self.scanner.skip("-") {
-            let negated = self.expression(Operand::OfNot)?;
+            let negated = self.expression(Inside::Not)?;
             self.weigh_terms_from(first_term, 0.0);
             negated.map(|node| Node::Not(Box::new(node)))
         } else if self.scanner.skip("~") {
             // Its terms only raise the score.
-            let optional = self.expression(Operand::OfOptional)?;
+            let optional = self.expression(Inside::Optional)?;
             self.weigh_terms_from(first_term, 1.0);
             optional.map(|_| Node::All)
         } else {
@@ -145,7 +145,7 @@ impl<'a> Parser<'a> {
 
     fn primary(&mut self) -> Parsed {
         if self.scanner.skip("(") {
-            let node = self.expression(Operand::OfNothing)?;
+            let node = self.expression(Inside::Nothing)?;
             self.scanner.expect(")")?;
             return Ok(node);
         }
@@ -335,7 +335,7 @@ impl<'a> Parser<'a> {
         let inner = self.text_fields.iter().copied().filter(|field| named.contains(field));
         let inner = inner.collect();
         let outer = std::mem::replace(&mut self.text_fields, inner);
-        let node = self.expression(Operand::OfField)?;
+        let node = self.expression(Inside::Field)?;
         self.text_fields = outer;
         Ok(node)
     }

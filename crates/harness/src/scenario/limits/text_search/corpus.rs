@@ -155,7 +155,7 @@ fn read_paragraphs(file: &Path, count: usize) -> anyhow::Result<Vec<Text>> {
 /// Replaces the characters at which only some of the stores separate words: line breaks,
 /// backslashes, and the punctuation outside of ASCII.
 fn portable(text: &str) -> String {
-    let text = text.replace('\n', " ").replace('\\', " ");
+    let text = text.replace(['\n', '\\'], " ");
     if text.is_ascii() {
         return text;
     }
