@@ -55,11 +55,20 @@ use tokio::task::JoinSet;
 
 const SWEEPS_PER_TOKEN_CHECK: u32 = 8;
 
+/// What decides on the users after a restart.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum UserSource {
+    Cluster,
+    /// Each start applies the users of `redis-server`'s settings again.
+    Settings,
+}
+
 /// The state that the servers of all threads share.
 pub struct RedisShared {
     /// HOST:PORT.
     advertised: String,
     options: ListenerOptions,
+    user_source: UserSource,
     /// The first thread that gets the node creates it.
     commands: OnceLock<Arc<Shared>>,
     tools: SharedTools,
@@ -94,13 +103,19 @@ struct RedisServer {
 }
 
 impl RedisShared {
-    pub fn new(advertised: String, options: ListenerOptions, rng: &mut Rng) -> Arc<RedisShared> {
+    pub fn new(
+        advertised: String,
+        options: ListenerOptions,
+        user_source: UserSource,
+        rng: &mut Rng,
+    ) -> Arc<RedisShared> {
         Arc::new(RedisShared {
             commands: OnceLock::new(),
             sentinel: OnceLock::new(),
             tools: SharedTools::new(options.memory.tool_bytes()),
             advertised,
             options,
+            user_source,
             was_restoring: AtomicBool::new(false),
             since: Instant::now(),
             run_id: (0..40).map(|_| format!("{:x}", rng.below(16))).collect(),

@@ -44,7 +44,10 @@ impl Site {
         let line = format!("{flags} --bind 127.0.0.1 --port {port} --http-addr {http}");
         let output = File::create(self.path("output")).expect("created");
         let mut command = self.command();
-        command.args(line.split_whitespace()).stdout(output.try_clone().unwrap()).stderr(output);
+        command
+            .args(line.split_whitespace())
+            .stdout(output.try_clone().expect("a copy"))
+            .stderr(output);
         let path = self.path("output");
         let node = self.node.insert(spawn_bound(&mut command).expect("started"));
         wait_for("the end of the start", || {
@@ -91,6 +94,8 @@ fn each_start_replaces_what_the_last_one_has_declared() {
     assert_eq!(site.reply("-a first-secret set k kept"), "OK");
     assert_eq!(site.reply("--user worker --pass work set job:1 x"), "OK");
     assert_eq!(site.reply("-a first-secret acl setuser manual on >own ~* +@all"), "OK");
+    // The next start would undo a saved change of `worker`.
+    assert!(site.reply("-a first-secret acl save").contains("make the change there too"));
     assert!(site.reply("-a first-secret config get notify-keyspace-events").ends_with("\nxE"));
     let limit = "max_bytes_db1:67108864";
     wait_for(limit, || site.reply("-a first-secret info all").contains(limit).then_some(()));
@@ -133,6 +138,11 @@ fn refused_start_creates_nothing() {
     let mut site = Site::new();
     let refusal = site.start("redis-server --appendonly yes");
     assert!(refusal.contains("--requirepass") && refusal.contains("--protected-mode no"));
+    fs::write(site.path("open.acl"), "user default on nopass ~* +@all\n").unwrap();
+    assert!(site.start("--aclfile open.acl --requirepass x").contains("replace it with >PASSWORD"));
+    let taken = std::net::TcpListener::bind(site.redis).expect("the port is free");
+    assert!(site.start("--requirepass x").contains("choose another --port"));
+    drop(taken);
     assert!(site.start("sh -c true").contains("has no shell"));
 
     for (file, flags) in [

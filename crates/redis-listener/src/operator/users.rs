@@ -1,6 +1,6 @@
 //! The `ACL` commands of administrators, which are another spelling of `flotilla user`.
 
-use crate::RedisServer;
+use crate::{RedisServer, UserSource};
 use flotilla_api::redis::Value;
 use flotilla_commands::AclCommand;
 use flotilla_commands::acl::Description;
@@ -37,6 +37,10 @@ pub(super) async fn run(
         AclCommand::Get(name) => users.get(&name).map_or(Value::Null, describe),
         AclCommand::List => Value::Array(users.iter().map(line).collect()),
         AclCommand::Names => Value::Array(users.keys().map(Value::bulk).collect()),
+        AclCommand::Save if server.shared.user_source == UserSource::Settings => Value::error(
+            "this node never writes its settings or its ACL file, and each start applies their \
+             users again: make the change there too",
+        ),
         AclCommand::Save => Value::OK,
     };
     server.service.admit_reply(reply)

@@ -16,8 +16,8 @@ use flotilla_listener::ListenerOptions;
 use flotilla_listener::accept::AcceptLoop;
 use flotilla_listener::bind::Listener;
 use flotilla_listener::serve::ConnectionQueue;
-use flotilla_redis_listener::RedisShared;
 use flotilla_redis_listener::sentinel::{SentinelShared, SentinelSocket};
+use flotilla_redis_listener::{RedisShared, UserSource};
 use flotilla_runtime::driver::Driver;
 use flotilla_runtime::handle::NodeHandle;
 use flotilla_runtime::relay::Relay;
@@ -50,6 +50,7 @@ pub(super) struct Listeners {
 pub(super) struct RedisService {
     pub(super) sockets: RedisSockets,
     pub(super) settings: ClientSettings,
+    pub(super) user_source: UserSource,
 }
 
 /// The servers of one thread.
@@ -180,7 +181,7 @@ impl Listeners {
 
     /// Returns one start for each thread that serves connections, or none without a Redis port.
     fn accept_redis(&mut self, redis: RedisService, id: NodeId, rng: &mut Rng) -> Vec<RedisStart> {
-        let RedisService { sockets, settings } = redis;
+        let RedisService { sockets, settings, user_source } = redis;
         let Some(socket) = sockets.data else { return Vec::new() };
         let options = ListenerOptions {
             has_cluster_commands: settings.has_cluster_commands,
@@ -188,7 +189,7 @@ impl Listeners {
             ..self.options.with_tls_required(socket.requires_tls)
         };
         let mut accept = AcceptLoop::new(Arc::clone(&self.admission), &options);
-        let shared = RedisShared::new(socket.advertised, options, rng);
+        let shared = RedisShared::new(socket.advertised, options, user_source, rng);
         let mut starts = Vec::new();
         for _ in 0..self.threads.len().max(1) {
             let queue = accept.add_thread();

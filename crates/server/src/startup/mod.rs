@@ -42,6 +42,7 @@ use flotilla_node::config::LogAtStart;
 use flotilla_node::{Node, NodeConfig};
 use flotilla_protocol::access::TokenHash;
 use flotilla_protocol::request::NodeProfile;
+use flotilla_redis_listener::UserSource;
 use flotilla_runtime::driver::Driver;
 use flotilla_runtime::handle::NodeHandle;
 use flotilla_runtime::{Parts, Runtime};
@@ -161,7 +162,8 @@ async fn start_and_serve(
         access.fall_back_to(&data_dir);
     }
 
-    let redis = start.prepare_redis(sockets.redis, &opened.data, &listeners)?;
+    let user_source = if declared.is_some() { UserSource::Settings } else { UserSource::Cluster };
+    let redis = start.prepare_redis(sockets.redis, &opened.data, &listeners, user_source)?;
     let started = start.describe(&opened.data, redis.sockets.advertised_sentinel());
     let key = opened.key.clone();
     let mut driver = start.start_node(opened, &data_dir, &listeners)?;
@@ -340,6 +342,7 @@ impl Start {
         mut sockets: RedisSockets,
         data: &NodeData,
         listeners: &Listeners,
+        user_source: UserSource,
     ) -> Result<RedisService, ServerError> {
         let control = data.identity.last_control().ok().flatten();
         let stored = control.and_then(|control| control.client_settings);
@@ -357,7 +360,7 @@ impl Start {
         let own = shared.into_iter().chain(sentinel).map(|(name, value)| (name.to_owned(), value));
         let stored = stored.into_iter().map(|(name, value)| (format!("stored-{name}"), value));
         listeners.report_settings(own.chain(stored).collect());
-        Ok(RedisService { sockets, settings })
+        Ok(RedisService { sockets, settings, user_source })
     }
 
     /// Only a start that succeeds counts. A full disk must not keep the node from serving.

@@ -105,6 +105,9 @@ impl Reader<'_> {
             ("include", _) if depth == INCLUDE_DEPTH_MAX => {
                 Err(format!("{place}: the includes have more than {INCLUDE_DEPTH_MAX} levels"))
             }
+            ("include", [file]) if file.contains(['*', '?']) => {
+                Err(format!("{place}: include: wildcards are not supported: name each file"))
+            }
             ("include", [file]) => self.read_file(file, depth + 1),
             ("include", _) => Err(format!("{place}: include: expected one file")),
             _ => {

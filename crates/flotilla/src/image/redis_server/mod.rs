@@ -11,7 +11,8 @@ mod translation;
 
 use super::directory::{check_for_stand_in, data_dir_in, has_data};
 use crate::commands::serve;
-use anyhow::Context;
+use anyhow::{Context, anyhow};
+use flotilla_commands::acl;
 use flotilla_config::{HTTP_PORT, PEER_PORT, REDIS_PORT, Settings};
 use flotilla_console::CommandError::{self, Usage};
 use flotilla_console::output::{print_line, warn};
@@ -19,6 +20,7 @@ use flotilla_input::RedisFile;
 use flotilla_server::Declared;
 use setup::Setup;
 use std::ffi::OsString;
+use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 use std::os::unix::process::CommandExt;
 use std::path::Path;
@@ -143,6 +145,18 @@ fn check_own_settings(settings: &Settings, data_dir: &Path) -> Result<(), String
 /// All ports need credentials, or none does.
 fn choose_access(translation: &mut Translation, settings: &Settings) -> Result<(), String> {
     let users = translation.setup.declared()?.users;
+    for user in &users {
+        let rights = acl::apply(None, &user.rules);
+        let lacked = rights.map(|rights| acl::lacked_commands(&rights)).unwrap_or_default();
+        if !lacked.is_empty() {
+            warn(format!(
+                "user {} is no administrator, so it lacks the administrative parts of {}: those \
+                 need ~* &* +@all",
+                user.name,
+                lacked.join(", ")
+            ));
+        }
+    }
     if setup::has_default(&users) || settings.require_credentials == Some(true) {
         translation.set_flag("require-credentials", None);
     } else if translation.is_protected && settings.insecure != Some(true) {
@@ -159,6 +173,10 @@ fn choose_addresses(
 ) -> Result<(), CommandError> {
     let host = translation.host.unwrap_or_else(all_addresses);
     let redis = SocketAddr::new(host, translation.port);
+    // The error of `serve` would name its own flag.
+    if TcpListener::bind(redis).is_err_and(|error| error.kind() == ErrorKind::AddrInUse) {
+        return Err(anyhow!("cannot listen on {redis}: it is in use; choose another --port").into());
+    }
     translation.set_flag("resp-addr", Some(redis.to_string()));
     translation.set_flag("sentinel-addr", Some("none".to_owned()));
     for (flag, given, usual_port) in [

@@ -1,6 +1,6 @@
 //! The settings of `redis-server` that a cluster stores, and so are not flags of `serve`.
 
-use flotilla_commands::acl::{self, DEFAULT_USER, UserRules};
+use flotilla_commands::acl::{self, DEFAULT_USER, Rule, UserRules};
 use flotilla_protocol::databases::Limit;
 use flotilla_server::Declared;
 use flotilla_types::{EventClasses, Space};
@@ -51,6 +51,13 @@ impl Setup {
         }
         // `ACL SAVE` and `CONFIG REWRITE` write this line for a server without a password.
         users.retain(|user| !user.is_open_default());
+        if let Some(user) = users.iter().find(|user| takes_any_password(user)) {
+            return Err(format!(
+                "user {}: nopass is not supported: replace it with >PASSWORD in the ACL file or \
+                 the configuration, or delete that line",
+                user.name
+            ));
+        }
         // As in Redis, a line for the user overrides `requirepass`.
         if let Some(password) = &self.password
             && !has_default(&users)
@@ -59,6 +66,21 @@ impl Setup {
         }
         Ok(users)
     }
+}
+
+/// The node would refuse such a user, but only after it has created its directory.
+fn takes_any_password(user: &UserRules) -> bool {
+    let is_on = |rule: &Rule| match rule {
+        Rule::On | Rule::Off => Some(*rule == Rule::On),
+        _ => None,
+    };
+    let is_open = |rule: &Rule| match rule {
+        Rule::NoPassword => Some(true),
+        Rule::AddPassword(_) | Rule::ResetPasswords => Some(false),
+        _ => None,
+    };
+    let last_first = || user.rules.iter().rev();
+    last_first().find_map(is_on) == Some(true) && last_first().find_map(is_open) == Some(true)
 }
 
 pub(super) fn has_default(users: &[UserRules]) -> bool {

@@ -65,6 +65,8 @@ fn refusal_names_the_setting_and_the_way_but_no_value() {
         ("--tls-port|6380", "--tls-cert"),
         ("--unixsocket|/run/hunter2", "only on TCP"),
         ("--loadmodule|/hunter2.so", "no other module"),
+        ("--proto-max-bulk-len|512mb", "proto-max-bulk-len: a value can have at most 64mb"),
+        ("--include|conf.d/*.conf", "wildcards are not supported"),
         ("--databases|64", "expected 1 to 16"),
         ("--bind|127.0.0.1|10.0.0.1", "one address"),
         ("--port|0", "from 1 to 65535"),

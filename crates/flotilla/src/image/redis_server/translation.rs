@@ -5,7 +5,7 @@ use super::directives::Directive;
 use super::setup::Setup;
 use flotilla_config::REDIS_PORT;
 use flotilla_protocol::databases::Limit;
-use flotilla_types::{EventClasses, Space};
+use flotilla_types::{EventClasses, Space, VALUE_BYTES_CEILING};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::PathBuf;
 
@@ -134,7 +134,12 @@ impl Translation {
             }
             "maxclients" => self.set_flag("http-connections-max", Some(value()?)),
             "proto-max-bulk-len" => {
-                self.set_flag("value-bytes-max", Some(parse_bytes(&value()?)?.to_string()));
+                let bytes = parse_bytes(&value()?)?;
+                if bytes > VALUE_BYTES_CEILING as u64 {
+                    let mib = VALUE_BYTES_CEILING >> 20;
+                    return Err(format!("a value can have at most {mib}mb: lower this setting"));
+                }
+                self.set_flag("value-bytes-max", Some(bytes.to_string()));
             }
             "loglevel" => match &*value()?.to_ascii_lowercase() {
                 "debug" | "verbose" => self.set_flag("log-level", Some("info".to_owned())),
@@ -159,7 +164,10 @@ impl Translation {
                 self.set_flag(name, if values.is_empty() { None } else { Some(value()?) });
             }
             _ if is_without_effect(name) => {}
-            _ => return Err("unknown setting: remove it, or see `flotilla help serve`".to_owned()),
+            _ => {
+                let advice = "unknown setting: check its spelling, or see `redis-server --help`";
+                return Err(advice.to_owned());
+            }
         }
         Ok(())
     }
