@@ -51,6 +51,8 @@ fn key_browsers_get_sizes_and_modules() {
 #[test]
 fn hello_checks_the_password_first_and_switches_inside_a_transaction() {
     with_client(async |client| {
+        // A node that has just started does not know yet that it has all users.
+        client.ask_until("AUTH nobody x", "-WRONGPASS").await;
         client.0.send(b"HELLO 3 AUTH nobody x SETNAME \"two words\"\r\n").await.expect("open");
         assert!(client.reply().await.starts_with("-WRONGPASS"));
         let replies = client.pipeline("MULTI; HELLO 3; HELLO 2; EXEC").await;

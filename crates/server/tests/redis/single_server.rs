@@ -32,6 +32,8 @@ fn new_cluster_refuses_cluster_commands_and_names_the_flag() {
 fn hello_reports_its_first_wrong_option() {
     on_one_thread(async |directory| {
         let (server, address) = start_with(directory.path(), |_| {}).await;
+        // A node that has just started does not know yet that it has all users.
+        Client::open(address).await.ask_until("AUTH nobody wrong", "-WRONGPASS").await;
         let script = "HELLO 3 AUTH nobody wrong SETNAME é -> -WRONGPASS
             HELLO 3 SETNAME é AUTH nobody wrong -> -ERR Client names
             HELLO 3 AUTH default any SETNAME é SETNAME valid -> -ERR Client names
