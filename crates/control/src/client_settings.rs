@@ -35,8 +35,8 @@ mod tests {
             lists_replicas: true,
         });
         let unset_fields = [0; 29];
-        let settings = b"\x01\x00\x01\x01\0\0\0m\x01";
-        let expected = Bytes::from([&[8][..], &earlier[1..], &unset_fields, settings].concat());
+        let settings = b"\x00\x01\x01\0\0\0m\x01";
+        let expected = Bytes::from([&[9][..], &earlier[1..], &unset_fields, settings].concat());
         assert_eq!(state.encode(), expected);
         assert_eq!(ControlState::decode(expected).as_ref(), Ok(&state));
         let rows = state.row_keys().map(|key| (key, state.encode_row(key).unwrap()));

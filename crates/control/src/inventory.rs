@@ -70,7 +70,8 @@ impl Inventory {
         let complete = self.replicas.iter().filter(|replica| replica.is_complete);
         let complete: Vec<ReplicaKey> = complete.map(|replica| replica.key).collect();
         if !complete.is_empty() || self.control.has_level_7_fields() {
-            let parts = (self, unsure, self.control.all_additions(), complete);
+            let additions = (self.control.all_additions(), &self.control.client_settings);
+            let parts = (self, unsure, additions, complete);
             return encode_with_format(FORMAT_WITH_LEVEL_7, &parts);
         }
         if let Some(setting) = self.control.shard_setting {
@@ -94,12 +95,19 @@ impl Inventory {
     pub fn decode(bytes: Bytes) -> Result<Inventory, DecodeError> {
         let (mut inventory, unsure): (Inventory, Vec<ReplicaKey>) = match bytes.first() {
             Some(&FORMAT_WITH_LEVEL_7) => {
-                let (mut plain, unsure, additions, complete): (Inventory, _, _, Vec<ReplicaKey>) =
-                    decode_with_format(FORMAT_WITH_LEVEL_7, "inventory", bytes)?;
+                let (mut plain, unsure, additions, complete): (
+                    Inventory,
+                    _,
+                    (_, _),
+                    Vec<ReplicaKey>,
+                ) = decode_with_format(FORMAT_WITH_LEVEL_7, "inventory", bytes)?;
                 for replica in &mut plain.replicas {
                     replica.is_complete = complete.contains(&replica.key);
                 }
-                (Inventory { control: plain.control.with_additions(additions), ..plain }, unsure)
+                let (additions, client_settings) = additions;
+                let mut control = plain.control.with_additions(additions);
+                control.client_settings = client_settings;
+                (Inventory { control, ..plain }, unsure)
             }
             Some(&FORMAT_WITH_SHARD_SETTING) => {
                 let (plain, unsure, extras, level_4, setting): (Inventory, _, _, _, _) =
@@ -181,7 +189,7 @@ mod tests {
         let mut complete = inventory(false);
         let usual = complete.encode();
         complete.replicas[0].is_complete = true;
-        let additions = borsh::to_vec(&complete.control.all_additions()).unwrap();
+        let additions = borsh::to_vec(&(complete.control.all_additions(), None::<u8>)).unwrap();
         let keys = b"\x01\0\0\0\x03\0\0\0\x04\0\0\0\0\0\0\0";
         let expected = Bytes::from([&[7][..], &usual[1..], &[0; 4], &additions, keys].concat());
         assert_eq!(complete.encode(), expected);

@@ -156,9 +156,7 @@ mod tests {
         assert_eq!(earlier[0], 4);
         let unset_fields = [0; 25];
         let limits = [&[1, 0, 0, 0][..], &[7; 32], &[2, 0, 0, 0]].concat();
-        let no_client_settings = [0];
-        let additions = [&unset_fields[..], &limits, &no_client_settings].concat();
-        let expected = Bytes::from([&[8][..], &earlier[1..], &additions].concat());
+        let expected = Bytes::from([&[8][..], &earlier[1..], &unset_fields, &limits].concat());
         assert_eq!(state.encode(), expected);
         assert_eq!(ControlState::decode(expected).as_ref(), Ok(&state));
         let rows = state.row_keys().map(|key| (key, state.encode_row(key).unwrap()));

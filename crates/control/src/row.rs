@@ -35,15 +35,16 @@ const FORMAT_WITH_LEVEL_4: u8 = 6;
 const FORMAT_WITH_SHARD_SETTING: u8 = 7;
 /// The header or the whole state, and then its [`Additions`]. From format level 7.
 const FORMAT_WITH_ADDITIONS: u8 = 8;
+/// The same, and then its [`ClientSettings`].
+const FORMAT_WITH_CLIENT_SETTINGS: u8 = 9;
 
-/// All fields that the derived encoding of the state skips.
+/// The fields that the derived encoding of the state skips, up to its join limits.
 #[derive(BorshSerialize, BorshDeserialize)]
 pub(super) struct Additions {
     extras: Extras,
     level_4: Level4,
     shard_setting: Option<ShardSetting>,
     join_limits: Vec<JoinLimit>,
-    client_settings: Option<ClientSettings>,
 }
 
 /// The fields of format level 3. Until one is set, the state keeps its earlier encoding.
@@ -164,7 +165,11 @@ impl ControlState {
 
     /// Encodes the whole state, for other nodes and for the identity.
     pub fn encode(&self) -> Bytes {
-        if self.has_level_7_fields() {
+        if let Some(settings) = &self.client_settings {
+            let parts = (self, self.all_additions(), settings);
+            return encode_with_format(FORMAT_WITH_CLIENT_SETTINGS, &parts);
+        }
+        if !self.join_limits.is_empty() {
             return encode_with_format(FORMAT_WITH_ADDITIONS, &(self, self.all_additions()));
         }
         if let Some(setting) = self.shard_setting {
@@ -187,6 +192,12 @@ impl ControlState {
     }
 
     fn decode_part(what: &'static str, bytes: Bytes) -> Result<ControlState, DecodeError> {
+        if bytes.first() == Some(&FORMAT_WITH_CLIENT_SETTINGS) {
+            let (state, additions, settings): (ControlState, _, ClientSettings) =
+                decode_with_format(FORMAT_WITH_CLIENT_SETTINGS, what, bytes)?;
+            let client_settings = Some(settings);
+            return Ok(ControlState { client_settings, ..state.with_additions(additions) });
+        }
         if bytes.first() == Some(&FORMAT_WITH_ADDITIONS) {
             let (state, additions) = decode_with_format(FORMAT_WITH_ADDITIONS, what, bytes)?;
             return Ok(ControlState::with_additions(state, additions));
@@ -218,14 +229,13 @@ impl ControlState {
             level_4: self.level_4().unwrap_or_default(),
             shard_setting: self.shard_setting,
             join_limits: self.join_limits.clone(),
-            client_settings: self.client_settings.clone(),
         }
     }
 
     pub(super) fn with_additions(self, additions: Additions) -> ControlState {
-        let Additions { extras, level_4, shard_setting, join_limits, client_settings } = additions;
+        let Additions { extras, level_4, shard_setting, join_limits } = additions;
         let state = self.with_extras(extras).with_level_4(level_4);
-        ControlState { shard_setting, join_limits, client_settings, ..state }
+        ControlState { shard_setting, join_limits, ..state }
     }
 
     pub(super) fn extras(&self) -> Option<Extras> {

@@ -197,7 +197,9 @@ fn copy_over_tls_lists_keys_that_it_leaves_out() {
         code == 0 && error.contains("key is empty") && error.contains("database 17"),
         "{error}"
     );
-    cluster.succeed(&["import", "--from", &format!("{url}/17"), "--from-ca", "cert", "--db", "0"]);
+    let (code, _, notice) =
+        cluster.run(&["import", "--from", &format!("{url}/17"), "--from-ca", "cert", "--db", "0"]);
+    assert!(code == 0 && notice.lines().count() == 1 && notice.contains("user import"), "{notice}");
     assert_eq!(cluster.succeed(&["scan"]), "a\t1\nb\t2\nlist\t(list, length 300)\n");
     let ttl = Redis::at(cluster.redis_address()).run("TTL a");
     assert_matches!(ttl, Value::Integer(800..=1000));
