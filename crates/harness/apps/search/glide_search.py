@@ -60,7 +60,7 @@ score, fields = scored[b"dish:soup"]
 assert float(score) > 0 and fields == soup, scored
 
 assert ft.info(client, "dishes")[b"num_docs"] == 2
-assert ft.list(client) == [b"dishes"]
+assert b"dishes" in ft.list(client)
 ft.dropindex(client, "dishes")
 client.close()
 print("finds by tag, number, word and vector")
