@@ -69,7 +69,7 @@ impl NodeHandle {
 
     /// Whether unknown credentials may be valid.
     pub fn may_lack_users(&self) -> bool {
-        self.with_node(|node| node.view().may_lack_users())
+        self.with_node(|node| node.view().may_lack_users(self.clock().instant()))
     }
 
     /// Whether a join token is still valid; `None` if the cluster does not list it.

@@ -18,7 +18,7 @@ use flotilla_protocol::status::{IndexReport, Location};
 use flotilla_protocol::verdict::{VerdictStage, VerdictStatus};
 use flotilla_state_machine::recoveries_before;
 use flotilla_types::failure_detection::NO_LEADER_TIME_MAX;
-use flotilla_types::{GroupId, Key, NodeId, Timestamp};
+use flotilla_types::{GroupId, Instant, Key, NodeId, Timestamp};
 
 /// The cluster and this node, as of the last event of the node.
 #[derive(Clone, Copy)]
@@ -123,10 +123,10 @@ impl View<'_> {
     }
 
     /// Whether the control group's leader has not confirmed its list of users lately: it has just
-    /// started, or is cut off.
-    pub fn may_lack_users(&self) -> bool {
-        !self.shards.has_latest_control()
-            && self.cluster.control_copy.confirmed(self.cx.now.instant).is_none()
+    /// started, or is cut off. The caller gives the time, because the last event of a node that was
+    /// frozen can be long ago.
+    pub fn may_lack_users(&self, now: Instant) -> bool {
+        !self.shards.has_latest_control() && self.cluster.control_copy.confirmed(now).is_none()
     }
 
     /// The time by the clocks of the nodes; 0 while it is not known.
