@@ -29,7 +29,7 @@ pub const ITERATIONS: u32 = 600_000;
 /// An address may try this many wrong passwords at once, and then one in each interval.
 const GUESSES_AT_ONCE: u32 = 10;
 const GUESS_INTERVAL: Duration = Duration::from_secs(1);
-/// The same wrong password again is no guess, but its client must not spin.
+/// A repeated wrong password is not a new guess, but its client must not spin.
 const REPEAT_DELAY: Duration = Duration::from_millis(500);
 /// For a turn. The hash itself has no limit, so that a busy machine still lets its clients in.
 const WAIT_MAX: Duration = Duration::from_secs(10);

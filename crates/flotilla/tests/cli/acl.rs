@@ -79,7 +79,7 @@ fn rules_hold_in_transactions_scripts_functions_and_http() {
     assert!(cluster.succeed(&["user", "list"]).starts_with("no users"));
     let (_, out, warnings) = cluster.import_users(FILE, &[]);
     assert_eq!(out, "imported default, worker, former\n");
-    assert!(warnings.contains("user worker is no administrator"), "{warnings}");
+    assert!(warnings.contains("worker is not an administrator"), "{warnings}");
 
     let mut stranger = Redis::at(cluster.redis_address());
     assert_error(&mut stranger, "GET a", "NOAUTH");

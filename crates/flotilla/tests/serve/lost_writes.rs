@@ -116,7 +116,7 @@ impl Nodes {
         let report = String::from_utf8_lossy(&report.stdout);
         let (_, name) = file.rsplit_once('/').expect("a path");
         let mut findings = report.lines().rev().skip(1);
-        // A directory of an earlier release lacks this one too, so that is no damage.
+        // A directory of an earlier release lacks this one too, so it does not count as damage.
         let may_be_absent = name == "remembered.toml";
         assert!(may_be_absent || findings.any(|line| line.contains(name)), "{file}: {report}");
         self.restart(LAGGING);

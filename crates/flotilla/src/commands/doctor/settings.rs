@@ -48,7 +48,7 @@ pub(super) fn sentinels(facts: &Facts) -> Vec<String> {
     facts.responses().filter_map(describe).collect()
 }
 
-/// How a cluster from 0.7 gets the defaults of a new one. Keeping its own is no fault.
+/// How a cluster from 0.7 gets the defaults of a new one. It is free to keep its own.
 pub(super) fn earlier_defaults(facts: &Facts) -> Option<String> {
     if !Feature::ClientSettings.is_allowed_at(facts.status.format_level) {
         return None;

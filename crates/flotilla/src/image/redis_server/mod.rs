@@ -150,7 +150,7 @@ fn choose_access(translation: &mut Translation, settings: &Settings) -> Result<(
         let lacked = rights.map(|rights| acl::lacked_commands(&rights)).unwrap_or_default();
         if !lacked.is_empty() {
             warn(format!(
-                "user {} is no administrator, so it lacks the administrative parts of {}: those \
+                "user {} is not an administrator, so it lacks the admin parts of {}: those \
                  need ~* &* +@all",
                 user.name,
                 lacked.join(", ")

@@ -135,7 +135,7 @@ fn import_warnings(request: &HttpRequest<'_>, names: &[String]) -> Vec<String> {
         let lacked = acl::lacked_commands(&user.rights);
         if !lacked.is_empty() {
             warnings.push(format!(
-                "user {name} is no administrator, so it lacks the administrative parts of {}: \
+                "user {name} is not an administrator, so it lacks the admin parts of {}: \
                  those need ~* &* +@all",
                 lacked.join(", ")
             ));
