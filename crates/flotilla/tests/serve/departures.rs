@@ -95,6 +95,14 @@ impl Client {
         BufReader::new(self.reader()).lines().next().expect("a reply").expect("a line")
     }
 
+    fn has_reply(&self) -> bool {
+        let Stream::Plain(stream) = &self.stream else { panic!("TLS has bytes besides replies") };
+        stream.set_nonblocking(true).expect("a socket");
+        let has_reply = stream.peek(&mut [0]).is_ok();
+        stream.set_nonblocking(false).expect("a socket");
+        has_reply
+    }
+
     /// Returns all replies once the node has closed the connection.
     fn read_all(mut self) -> String {
         let mut bytes = Vec::new();
@@ -152,15 +160,16 @@ fn writes_that_were_given_up_during_a_freeze_are_not_applied() {
     assert_eq!(count_keys(&cluster, 0), Value::Integer(KINDS.len() as i64));
 }
 
-/// A busy machine can pause a node, which is a fault that may cost these clients their writes.
-fn expect_a_run_without_loss(run: fn(&Path) -> Result<(), String>) {
-    let mut losses = Vec::new();
+/// A busy machine can pause a node or move a leader. That is a fault of its own, which may cost
+/// these clients their writes, or spoil the case. A failed assertion is never tried again.
+fn expect_an_undisturbed_run(run: impl Fn(&Path) -> Result<(), String>) {
+    let mut disturbances = Vec::new();
     for _ in 0..3 {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let Err(loss) = run(dir.path()) else { return };
-        losses.push(loss);
+        let Err(disturbance) = run(dir.path()) else { return };
+        disturbances.push(disturbance);
     }
-    panic!("{losses:#?}");
+    panic!("{disturbances:#?}");
 }
 
 fn expect_successes(replies: &str, count: usize) -> Result<(), String> {
@@ -172,7 +181,7 @@ fn expect_successes(replies: &str, count: usize) -> Result<(), String> {
 
 #[test]
 fn clients_that_send_and_close_after_a_freeze_lose_no_write() {
-    expect_a_run_without_loss(|dir| {
+    expect_an_undisturbed_run(|dir| {
         let cluster = start(dir, 3, 3);
         let pooled = KINDS.map(|kind| Client::connect(&cluster, 0, kind));
         cluster.signal(0, libc::SIGSTOP);
@@ -197,7 +206,7 @@ fn clients_that_send_and_close_after_a_freeze_lose_no_write() {
 #[test]
 fn long_loads_of_closed_sides_outlast_the_planned_stop_of_another_node() {
     const WRITES: usize = 600;
-    expect_a_run_without_loss(|dir| {
+    expect_an_undisturbed_run(|dir| {
         let mut cluster = start(dir, 3, 6);
         let mut readers = Vec::new();
         for (number, kind) in KINDS.into_iter().enumerate() {
@@ -221,12 +230,27 @@ fn long_loads_of_closed_sides_outlast_the_planned_stop_of_another_node() {
     });
 }
 
-fn wait_for_calls(cluster: &Cluster, node: usize, count: usize) {
+fn count_waiting_calls(cluster: &Cluster, node: usize) -> Option<usize> {
     let client = flotilla_client::Client::new(vec![cluster.endpoint(node)], WAIT_MAX);
-    let line = format!("\nflotilla_calls_waiting {count}\n");
-    wait_for(&line, || {
-        String::from_utf8_lossy(&block_on(client.get("/metrics")).ok()?).find(&line)
-    });
+    let metrics = String::from_utf8(block_on(client.get("/metrics")).ok()?.to_vec()).ok()?;
+    metrics.lines().find_map(|line| line.strip_prefix("flotilla_calls_waiting ")?.parse().ok())
+}
+
+/// Waits until `count` calls wait at the leader, including the script of `blocker`. On a busy
+/// machine, the leader can move or the script can end first. Then the run has not set up its case.
+fn wait_for_calls(
+    cluster: &Cluster,
+    leader: usize,
+    count: usize,
+    blocker: &mut Client,
+) -> Result<(), String> {
+    wait_for("waiting calls", || {
+        let waiting = count_waiting_calls(cluster, leader)?;
+        if blocker.has_reply() {
+            return Some(Err(format!("{waiting} of {count} calls at {}", blocker.read_line())));
+        }
+        (waiting == count).then_some(Ok(()))
+    })
 }
 
 /// Only the Redis protocol has calls. The node of an HTTP client runs its transactions itself.
@@ -234,43 +258,46 @@ fn wait_for_calls(cluster: &Cluster, node: usize, count: usize) {
 fn waiting_calls_end_with_the_node_of_their_clients() {
     const CLIENTS: usize = 8;
     for signal in [libc::SIGKILL, libc::SIGSTOP] {
-        let dir = tempfile::tempdir().expect("a temporary directory");
-        let mut cluster = start(dir.path(), 3, 1);
-        let leader = block_on(cluster.leader_of("shared")).expect("a leader");
-        let victim = (leader + 1) % 3;
-        let connect = |node, has_tls| Client::connect(&cluster, node, (Protocol::Redis, has_tls));
-        let mut operator = Redis::at(cluster.redis_addresses()[leader]);
-        let mut clients = Vec::from_iter((0..CLIENTS).map(|at| connect(victim, at % 2 == 0)));
+        expect_an_undisturbed_run(|dir| {
+            let mut cluster = start(dir, 3, 1);
+            let leader = block_on(cluster.leader_of("shared")).expect("a leader");
+            let victim = (leader + 1) % 3;
+            let connect =
+                |node, has_tls| Client::connect(&cluster, node, (Protocol::Redis, has_tls));
+            let mut operator = Redis::at(cluster.redis_addresses()[leader]);
+            let mut clients = Vec::from_iter((0..CLIENTS).map(|at| connect(victim, at % 2 == 0)));
 
-        // This script keeps the shared key until its time limit.
-        let mut blocker = connect(leader, false);
-        blocker.send("EVAL \"redis.call('INCR', KEYS[1]) while true do end\" 1 shared\r\n");
-        wait_for_calls(&cluster, leader, 1);
-        for (number, client) in clients.iter_mut().enumerate() {
-            let script = "redis.call('INCR', KEYS[1]) redis.call('SET', KEYS[2], 'old')";
-            client.send(&format!("EVAL \"{script}\" 2 shared own{number}\r\n"));
-        }
-        wait_for_calls(&cluster, leader, 1 + CLIENTS);
-        if signal == libc::SIGKILL {
+            // This script keeps the shared key until its time limit.
+            let mut blocker = connect(leader, false);
+            blocker.send("EVAL \"redis.call('INCR', KEYS[1]) while true do end\" 1 shared\r\n");
+            wait_for_calls(&cluster, leader, 1, &mut blocker)?;
+            for (number, client) in clients.iter_mut().enumerate() {
+                let script = "redis.call('INCR', KEYS[1]) redis.call('SET', KEYS[2], 'old')";
+                client.send(&format!("EVAL \"{script}\" 2 shared own{number}\r\n"));
+            }
+            wait_for_calls(&cluster, leader, 1 + CLIENTS, &mut blocker)?;
+            if signal == libc::SIGKILL {
+                cluster.kill(&[victim]);
+            } else {
+                cluster.signal(victim, signal);
+                sleep(Duration::from_secs(1));
+            }
+            drop(clients);
+            for number in 0..CLIENTS {
+                operator.run(&format!("SET own{number} new"));
+            }
+            assert!(blocker.read_line().starts_with('-'));
+            // It runs behind all calls that have waited.
+            assert_eq!(
+                operator.run("EVAL return(redis.call('INCR',KEYS[1])) 1 shared"),
+                Value::Integer(1)
+            );
+            for number in 0..CLIENTS {
+                assert_eq!(operator.run(&format!("GET own{number}")), Value::bulk("new"));
+            }
             cluster.kill(&[victim]);
-        } else {
-            cluster.signal(victim, signal);
-            sleep(Duration::from_secs(1));
-        }
-        drop(clients);
-        for number in 0..CLIENTS {
-            operator.run(&format!("SET own{number} new"));
-        }
-        assert!(blocker.read_line().starts_with('-'));
-        // It runs behind all calls that have waited.
-        assert_eq!(
-            operator.run("EVAL return(redis.call('INCR',KEYS[1])) 1 shared"),
-            Value::Integer(1)
-        );
-        for number in 0..CLIENTS {
-            assert_eq!(operator.run(&format!("GET own{number}")), Value::bulk("new"));
-        }
-        cluster.kill(&[victim]);
+            Ok(())
+        });
     }
 }
 
@@ -283,43 +310,46 @@ fn writes_that_have_timed_out_behind_a_slow_script_undo_no_later_one() {
         "EVAL \"redis.call('INCR', KEYS[1])\" 1 shared\r\nDBSIZE\r\nSET % old\r\n",
     ];
     for (nodes, shards) in [(1, 1), (3, 6)] {
-        let dir = tempfile::tempdir().expect("a temporary directory");
-        let cluster = start(dir.path(), nodes, shards);
-        block_on(cluster.operator().wait_balanced(nodes, WAIT_MAX)).expect("leaders stay");
-        let leader = block_on(cluster.leader_of("shared")).expect("a leader");
-        let connect = |node, has_tls| Client::connect(&cluster, node, (Protocol::Redis, has_tls));
-        let mut clients = Vec::new();
-        for (node, has_tls) in (0..nodes).flat_map(|node| [(node, false), (node, true)]) {
-            clients.extend(forms.map(|form| (connect(node, has_tls), form)));
-        }
-        let mut blocker = connect(leader, false);
-        blocker.send("EVAL \"redis.call('INCR', KEYS[1]) while true do end\" 1 shared\r\n");
-        wait_for_calls(&cluster, leader, 1);
-        for (number, (client, form)) in clients.iter_mut().enumerate() {
-            client.send(&form.replace('%', &format!("own{number}")));
-        }
-        wait_for_calls(&cluster, leader, 1 + clients.len());
-        sleep(Duration::from_secs(1));
-        let mut writer = Redis::at(cluster.redis_addresses()[leader]);
-        for (number, (client, _)) in clients.iter_mut().enumerate() {
-            // Its other tasks still use the connection.
-            if number % 2 == 0 {
-                client.send("PING\r\n");
+        expect_an_undisturbed_run(|dir| {
+            let cluster = start(dir, nodes, shards);
+            block_on(cluster.operator().wait_balanced(nodes, WAIT_MAX)).expect("leaders stay");
+            let leader = block_on(cluster.leader_of("shared")).expect("a leader");
+            let connect =
+                |node, has_tls| Client::connect(&cluster, node, (Protocol::Redis, has_tls));
+            let mut clients = Vec::new();
+            for (node, has_tls) in (0..nodes).flat_map(|node| [(node, false), (node, true)]) {
+                clients.extend(forms.map(|form| (connect(node, has_tls), form)));
             }
-            client.close_side();
-            writer.run(&format!("SET own{number} new"));
-        }
-        assert!(blocker.read_line().starts_with('-'));
-        for (number, (client, form)) in clients.into_iter().enumerate() {
-            client.read_all();
-            assert_eq!(writer.run(&format!("GET own{number}")), Value::bulk("new"), "{form}");
-        }
+            let mut blocker = connect(leader, false);
+            blocker.send("EVAL \"redis.call('INCR', KEYS[1]) while true do end\" 1 shared\r\n");
+            wait_for_calls(&cluster, leader, 1, &mut blocker)?;
+            for (number, (client, form)) in clients.iter_mut().enumerate() {
+                client.send(&form.replace('%', &format!("own{number}")));
+            }
+            wait_for_calls(&cluster, leader, 1 + clients.len(), &mut blocker)?;
+            sleep(Duration::from_secs(1));
+            let mut writer = Redis::at(cluster.redis_addresses()[leader]);
+            for (number, (client, _)) in clients.iter_mut().enumerate() {
+                // Its other tasks still use the connection.
+                if number % 2 == 0 {
+                    client.send("PING\r\n");
+                }
+                client.close_side();
+                writer.run(&format!("SET own{number} new"));
+            }
+            assert!(blocker.read_line().starts_with('-'));
+            for (number, (client, form)) in clients.into_iter().enumerate() {
+                client.read_all();
+                assert_eq!(writer.run(&format!("GET own{number}")), Value::bulk("new"), "{form}");
+            }
+            Ok(())
+        });
     }
 }
 
 #[test]
 fn new_clients_that_send_and_close_during_a_freeze_lose_no_write() {
-    expect_a_run_without_loss(|dir| {
+    expect_an_undisturbed_run(|dir| {
         let cluster = start(dir, 1, 1);
         cluster.signal(0, libc::SIGSTOP);
         let send_and_close = |(number, protocol)| {
@@ -359,7 +389,7 @@ fn records_of_popped_jobs_outlast_a_timeout_during_a_freeze() {
 
 #[test]
 fn time_of_an_upload_is_no_wait_for_its_reply() {
-    expect_a_run_without_loss(|dir| {
+    expect_an_undisturbed_run(|dir| {
         let cluster = start(dir, 1, 1);
         let mut clients = Vec::new();
         for (number, has_tls) in [false, true].into_iter().enumerate() {
