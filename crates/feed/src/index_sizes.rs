@@ -14,10 +14,12 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 const SAMPLE_ROWS_MAX: usize = 1 << 14;
 /// Keys and prefixes are compared only up to this length.
 const PREFIX_BYTES_MAX: usize = 64;
-/// What an index stores for a short term, besides the key.
+/// What an index stores for any key, besides two copies of its name.
+const ENTRY_BYTES: u64 = 96;
+/// The same for a short word or tag.
 const TERM_BYTES: u64 = 16;
-/// The same for a number, and for the row that lists the terms of a key.
-const ROW_BYTES: u64 = 36;
+/// The same for a number or a place with its cell, and for the row of a key's vectors.
+const VALUE_BYTES: u64 = 48;
 /// An index stores less for any one key. Beyond its limits, a key has no terms.
 const BYTES_PER_KEY_MAX: u64 = 600 << 10;
 
@@ -56,6 +58,7 @@ pub struct IndexShape {
     prefixes: Vec<Box<[u8]>>,
     /// Any byte of a value may belong to a term.
     has_terms: bool,
+    /// Those of numbers and places.
     numeric_fields: u64,
     has_vectors: bool,
 }
@@ -64,9 +67,13 @@ fn start_of(name: &[u8]) -> Box<[u8]> {
     name[..name.len().min(PREFIX_BYTES_MAX)].into()
 }
 
-/// Every second byte can start a term, whose row repeats the key.
+fn entry_bytes(key_bytes: u64) -> u64 {
+    ENTRY_BYTES + 2 * key_bytes
+}
+
+/// Every second byte can start a term.
 fn term_bytes_max(key_bytes: u64, value_bytes: u64) -> u64 {
-    (1 + value_bytes / 2).saturating_mul(TERM_BYTES + key_bytes).min(BYTES_PER_KEY_MAX)
+    entry_bytes(key_bytes) + (value_bytes / 2).saturating_mul(TERM_BYTES).min(BYTES_PER_KEY_MAX)
 }
 
 /// It may also count some within strings.
@@ -82,7 +89,7 @@ fn count_numbers_in_arrays(json: &[u8]) -> u64 {
 
 impl IndexShape {
     pub fn of(schema: &Schema) -> IndexShape {
-        let is_numeric = |field: &&Field| field.is_indexed && field.kind == Kind::Numeric;
+        let is_numeric = |field: &&Field| matches!(field.kind, Kind::Numeric | Kind::Geo);
         // Wildcards, descents, filters, slices and unions need one of these.
         let selects_many = |field: &Field| {
             let path = field.identifier();
@@ -113,17 +120,17 @@ impl IndexShape {
         if self.has_terms {
             return term_bytes_max(key_bytes, value_bytes);
         }
-        let mut rows = 1 + self.numeric_fields + u64::from(self.has_vectors);
+        let mut values = self.numeric_fields + u64::from(self.has_vectors);
         if self.numeric_fields > 0 {
             // Even a plain path may lead to an array.
-            rows += document.numbers_in_arrays;
+            values += document.numbers_in_arrays;
         }
         let vector_bytes = match value_type {
             _ if !self.has_vectors => 0,
-            ValueType::Json => document.numbers_in_arrays * size_of::<f64>() as u64,
-            _ => value_bytes,
+            ValueType::Json => key_bytes + document.numbers_in_arrays * size_of::<f64>() as u64,
+            _ => key_bytes + value_bytes,
         };
-        (rows * (ROW_BYTES + key_bytes) + vector_bytes).min(BYTES_PER_KEY_MAX)
+        entry_bytes(key_bytes) + (values * VALUE_BYTES + vector_bytes).min(BYTES_PER_KEY_MAX)
     }
 }
 
@@ -198,10 +205,16 @@ impl IndexSizes {
 mod tests {
     use super::*;
     use bytes::Bytes;
+    use flotilla_search::Work;
+    use flotilla_search::testing::MemoryShard;
+    use flotilla_types::{Key, KeyHead, Rng, Stored, Tag, Version};
+
+    fn words_of(definition: &str) -> Vec<Bytes> {
+        Vec::from_iter(definition.split(' ').map(|word| Bytes::from(word.to_owned())))
+    }
 
     fn bytes_max(sizes: &IndexSizes, definition: &str) -> u64 {
-        let words = Vec::from_iter(definition.split(' ').map(|word| Bytes::from(word.to_owned())));
-        sizes.bytes_max(Some(&IndexShape::of(&Schema::parse(&words).unwrap())))
+        sizes.bytes_max(Some(&IndexShape::of(&Schema::parse(&words_of(definition)).unwrap())))
     }
 
     fn add(sizes: &mut IndexSizes, value_type: ValueType, key: &str, value: &str) {
@@ -220,18 +233,58 @@ mod tests {
         add(&mut sizes, ValueType::Hash, "h:01", &"x".repeat(998));
         add(&mut sizes, ValueType::Json, "j:01", r#"{"a":1, "b":[1, -2,3]}"#);
         add(&mut sizes, ValueType::Set, "h:02", "x");
+        let entry = entry_bytes(4);
         for (definition, expected) in [
-            ("SCHEMA a TEXT", 500 * 20),
-            ("PREFIX 2 x h: SCHEMA a TAG", 500 * 20),
+            ("SCHEMA a TEXT", entry + 499 * 16),
+            ("PREFIX 2 x h: SCHEMA a TAG", entry + 499 * 16),
             ("PREFIX 1 j: SCHEMA a TEXT", 0),
-            ("SCHEMA a NUMERIC b NUMERIC c TEXT NOINDEX d GEO", 3 * 40),
-            ("SCHEMA a VECTOR FLAT 6 TYPE FLOAT32 DIM 4 DISTANCE_METRIC L2", 2 * 40 + 998),
-            ("ON JSON SCHEMA $.b NUMERIC", 5 * 40),
-            ("ON JSON SCHEMA $..a NUMERIC", 12 * 20),
+            ("SCHEMA a NUMERIC b NUMERIC c TEXT NOINDEX d GEO", entry + 3 * 48),
+            ("SCHEMA a VECTOR FLAT 6 TYPE FLOAT32 DIM 4 DISTANCE_METRIC L2", entry + 48 + 4 + 998),
+            ("ON JSON SCHEMA $.b NUMERIC", entry + 4 * 48),
+            ("ON JSON SCHEMA $..a NUMERIC", entry + 11 * 16),
         ] {
             assert_eq!(bytes_max(&sizes, definition), expected, "{definition}");
         }
-        assert_eq!(sizes.bytes_max(None), 512 * 20);
+        assert_eq!(sizes.bytes_max(None), 2 * entry + 510 * 16);
+    }
+
+    #[test]
+    fn estimate_covers_the_rows_of_a_real_index() {
+        let mut rng = Rng::new(1);
+        for (schema, key_bytes) in [
+            "$.w AS w TEXT",
+            "$.w AS w TEXT SORTABLE",
+            "$.t AS t TAG",
+            "$.n AS n NUMERIC",
+            "$.v AS v NUMERIC",
+            "$.v[*] AS v NUMERIC",
+            "$.p AS p GEO",
+            "$.v AS v VECTOR FLAT 6 TYPE FLOAT64 DIM 3 DISTANCE_METRIC L2",
+        ]
+        .into_iter()
+        .flat_map(|schema| [(schema, 8), (schema, 500)])
+        {
+            let definition = format!("ON JSON SCHEMA {schema}");
+            let (mut shard, mut sizes) = (MemoryShard::default(), IndexSizes::default());
+            for number in 0..300 {
+                let words = Vec::from_iter((0..50).map(|_| format!("{:x}s", rng.below(4_096))));
+                let [n, a, b, c] = [(); 4].map(|()| rng.below(1_000_000));
+                let (w, t) = (words.join(" "), words.join(","));
+                let value = format!(
+                    r#"{{"w":"{w}","t":"{t}","n":{n},"v":[{a},{b},{c}],"p":"0.{a},0.{b}"}}"#
+                );
+                let key = format!("{number:0key_bytes$}");
+                add(&mut sizes, ValueType::Json, &key, &value);
+                let value = Bytes::from(value);
+                let head = KeyHead::of_value(Version(1), Tag::of(ValueType::Json), &value, None);
+                shard.keys.insert(Key::new(key).unwrap(), Stored { head, value });
+            }
+            shard.add_index(&words_of(&definition));
+            while shard.step(Work::All) {}
+            let real = shard.index.unwrap().state.progress.counts.bytes;
+            let estimate = bytes_max(&sizes, &definition);
+            assert!(0 < real && real <= estimate, "{schema}: {estimate} for {real}");
+        }
     }
 
     #[test]
@@ -241,6 +294,6 @@ mod tests {
             add(&mut sizes, ValueType::Hash, &format!("{}:{number:06}", number % 4), "some words");
         }
         let bytes = bytes_max(&sizes, "PREFIX 1 2: SCHEMA a NUMERIC");
-        assert!(bytes.abs_diff(25_000 * 2 * 44) < bytes / 10, "{bytes}");
+        assert!(bytes.abs_diff(25_000 * (entry_bytes(8) + 48)) < bytes / 10, "{bytes}");
     }
 }
