@@ -1,7 +1,7 @@
 //! Help and usage errors. Clap repeats arguments and variables in both, and those may be secrets.
 
 use clap::builder::StyledStr;
-use clap::error::{ContextValue, ErrorKind};
+use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, Command, CommandFactory};
 use flotilla_api::printable;
 use flotilla_api::secret::{self, Secret};
@@ -43,8 +43,28 @@ fn is_printable(text: &str) -> bool {
     printable::message(text) == text
 }
 
+/// Clap would propose a flag with a similar name, such as `--require-credentials`.
+fn advice_for_flag_of_redis(error: &clap::Error) -> Option<&'static str> {
+    let ContextValue::String(flag) = error.get(ContextKind::InvalidArg)? else { return None };
+    match flag.as_str() {
+        "--requirepass" => Some(
+            "--requirepass is a flag of Redis: start the node without it, and then run `flotilla \
+             user create default --admin --password`",
+        ),
+        "--aclfile" => Some(
+            "--aclfile is a flag of Redis: start the node without it, and then run `flotilla user \
+             import FILE`",
+        ),
+        _ => None,
+    }
+}
+
 /// Prints the error or the help, and ends the process.
 pub(crate) fn exit(error: &clap::Error) -> ! {
+    if let Some(advice) = advice_for_flag_of_redis(error) {
+        let _ = writeln!(std::io::stderr(), "error: {advice}");
+        std::process::exit(error.exit_code())
+    }
     let unprintable = error.context().find_map(|(_, value)| match value {
         ContextValue::String(value) if !is_printable(value) => Some(value),
         _ => None,

@@ -36,6 +36,18 @@ fn usage_errors_exit_with_2_and_one_line() {
 }
 
 #[test]
+fn flags_of_redis_for_users_name_the_command_that_replaces_them() {
+    for (arguments, command) in [
+        (&["serve", "--requirepass", "hunter2"][..], "user create default --admin --password"),
+        (&["serve", "--requirepass=hunter2"], "user create default --admin --password"),
+        (&["serve", "--aclfile", "users.acl"], "user import FILE"),
+    ] {
+        let (code, _, error) = flotilla(arguments);
+        assert!(code == 2 && error.contains(command) && !error.contains("hunter2"), "{error}");
+    }
+}
+
+#[test]
 fn misspelled_commands_and_settings_are_reported() {
     for (arguments, expected) in [
         (&["exprt"][..], "'export'"),

@@ -169,8 +169,8 @@ fn plain_clients(facts: &Facts) -> Option<Finding> {
         return None;
     }
     let text = format!(
-        "clients may connect to {} without TLS: anyone who can read the network sees their tokens \
-         and data",
+        "clients may connect to {} without TLS: anyone who can read the network sees their \
+         credentials and data",
         names.join(", ")
     );
     let fix = "give clients rediss:// or https:// URLs, then restart one node at a time without \
@@ -697,8 +697,8 @@ fn certificates(facts: &Facts) -> Judgement {
 
 fn security(facts: &Facts) -> Judgement {
     let open = insecure_nodes(&facts.status).join(", ");
-    let fix =
-        "give clients tokens and https:// URLs, then restart one node at a time without --insecure";
+    let fix = "give clients tokens or passwords, then restart one node at a time: without \
+               --insecure if they use TLS, or else with --require-credentials";
     let problem = (!open.is_empty())
         .then(|| (format!("anyone on the network has full access through {open}"), fix.to_owned()));
     let is_closed = plain_clients(facts).is_none();
