@@ -14,7 +14,9 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use flotilla_api::http::{Query, ScanParameters, decode_key, parse_range};
 use flotilla_api::{ErrorCode, FOREIGN_DATABASE, Problem, Token};
-use flotilla_listener::access::{Identity, LOCAL_USER, USERS_UNKNOWN, identify, identify_user};
+use flotilla_listener::access::{
+    Identity, LOCAL_USER, USERS_UNKNOWN, identify, identify_user, wait_for_users,
+};
 use flotilla_listener::passwords::PasswordLogin;
 use flotilla_listener::trust::Trust;
 use flotilla_protocol::access::{KeyAccess, Rights, TokenHash};
@@ -37,8 +39,6 @@ pub(super) struct Caller {
     /// The user, with its token. `None` for requests with all rights.
     pub(super) user: Option<(String, TokenHash)>,
     pub(super) kind: CallerKind,
-    /// The list of users that accepted its password may have been out of date.
-    needs_current_password: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,7 +71,7 @@ impl Caller {
     }
 
     fn new(rights: Rights, user: Option<(String, TokenHash)>, kind: CallerKind) -> Caller {
-        Caller { rights, user, kind, needs_current_password: false }
+        Caller { rights, user, kind }
     }
 
     pub(super) fn is_still_admin(&self, backend: &dyn Backend) -> bool {
@@ -93,13 +93,7 @@ impl Caller {
     }
 
     fn still_has(&self, backend: &dyn Backend, allows: impl Fn(&Rights) -> bool) -> bool {
-        let Some((name, token)) = &self.user else { return true };
-        if self.needs_current_password {
-            let users = backend.users();
-            if !users.get(name).is_some_and(|user| user.password_hashes().contains(token)) {
-                return false;
-            }
-        }
+        let Some((_, token)) = &self.user else { return true };
         backend.user_of(*token).is_some_and(|(_, rights)| allows(&rights))
     }
 }
@@ -157,8 +151,11 @@ pub(super) fn check_password<'a>(
     headers: &HeaderMap,
 ) -> Option<LocalBoxFuture<'a, Result<(), Problem>>> {
     let (name, secret) = parse_credentials(headers.get(AUTHORIZATION)?.as_bytes())?;
-    let login = password_login(server, &name?, &secret, connection.address)?;
+    let (name, address) = (name?, connection.address);
     Some(Box::pin(async move {
+        let is_confirmed = wait_for_users(&*server.backend).await;
+        let login = password_login(server, &name, &secret, address).filter(|_| is_confirmed);
+        let Some(login) = login else { return Ok(()) };
         let checked = server.options.passwords.check(&login).await;
         checked.map_err(|error| Problem::new(ErrorCode::Overloaded, error.to_string()))
     }))
@@ -194,18 +191,18 @@ fn caller_of_header(
     else {
         return Err(unauthorized("invalid Authorization header: expected Bearer TOKEN"));
     };
-    let login = name.as_ref().and_then(|name| password_login(server, name, &secret, client));
+    // An outdated list may still have a removed password. This comes first, because the list may be
+    // confirmed after a lookup.
+    let is_outdated = name.is_some() && server.backend.may_lack_users();
+    let name = name.filter(|_| !is_outdated);
+    let login = name.and_then(|name| password_login(server, &name, &secret, client));
     if let Some(token) = login.as_ref().and_then(|login| server.options.passwords.token_of(login)) {
-        let needs_current_password = server.backend.may_lack_users();
-        let caller = caller_of(identify_user(token, &*server.backend), token, WRONG_PASSWORD)?;
-        return Ok(Caller { needs_current_password, ..caller });
+        return caller_of(identify_user(token, &*server.backend), token, WRONG_PASSWORD);
     }
     let token = match Token::parse(secret.trim()) {
         Ok(token) => TokenHash(token.sha256()),
         Err(_) if login.is_some() => return Err(unauthorized(WRONG_PASSWORD)),
-        Err(_) if name.is_some() && server.backend.may_lack_users() => {
-            return Err(Problem::new(ErrorCode::NotReady, USERS_UNKNOWN));
-        }
+        Err(_) if is_outdated => return Err(Problem::new(ErrorCode::NotReady, USERS_UNKNOWN)),
         Err(reason) => return Err(unauthorized(reason)),
     };
     if server.options.secret_token == Some(token) {

@@ -54,7 +54,7 @@ pub(super) async fn respond(
     connection.phase.set(Phase::Node);
     let route = Route::of(&parts.method, path);
     let mut request = HttpRequest::new(server, connection, parts, route, began);
-    if let Err(Problem { code: ErrorCode::Unauthorized, .. }) = &request
+    if let Err(Problem { code: ErrorCode::Unauthorized | ErrorCode::NotReady, .. }) = &request
         && let Some(check) = check_password(server, connection, &parts.headers)
     {
         let checked = check.await;

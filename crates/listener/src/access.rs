@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::time::{sleep, timeout};
 
 /// How long a join token works by default.
 pub const JOIN_TOKEN_LIFETIME: Duration = Duration::from_secs(86_400);
@@ -23,13 +24,17 @@ pub const NO_PASSWORD: TokenHash = TokenHash([0; 32]);
 /// The error for [`Identity::Unverified`].
 pub const USERS_UNKNOWN: &str = "this node cannot verify the credentials: it has just \
                                         started, or is cut off; try again shortly";
+/// How long a login waits for [`wait_for_users`]. An election takes less.
+const USERS_WAIT_MAX: Duration = Duration::from_secs(3);
+const USERS_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The users of the cluster, as far as a node knows them.
 pub trait Users {
     /// The name and the rights of the user with this token.
     fn user_of(&self, token: TokenHash) -> Option<(String, Rights)>;
 
-    /// Whether unknown credentials may be valid.
+    /// Whether the list may be out of date. Then unknown credentials may be valid, and a listed
+    /// password may have been removed.
     fn may_lack_users(&self) -> bool;
 
     /// Changes whenever users, tokens or members may have changed.
@@ -87,9 +92,19 @@ pub fn identify_user(token: TokenHash, users: &dyn Users) -> Identity {
     // A node on another thread may have received its users since the first lookup.
     match users.user_of(token) {
         Some((name, rights)) => Identity::User { name, rights },
-
         None => Identity::Unknown,
     }
+}
+
+/// Gives a node that has just started or woken up the time to learn its users. Returns whether its
+/// list is confirmed.
+pub async fn wait_for_users(users: &dyn Users) -> bool {
+    let confirmation = async {
+        while users.may_lack_users() {
+            sleep(USERS_POLL_INTERVAL).await;
+        }
+    };
+    timeout(USERS_WAIT_MAX, confirmation).await.is_ok()
 }
 
 /// The token that a client has proven with its certificate: the hash of its key, or that of the

@@ -8,7 +8,7 @@ use flotilla_api::redis::Value;
 use flotilla_commands::{Caller, Credentials};
 use flotilla_config::Scripts;
 use flotilla_listener::access::{
-    Identity, LOCAL_USER, NO_PASSWORD, REFUSALS_MAX, USERS_UNKNOWN, identify,
+    Identity, LOCAL_USER, NO_PASSWORD, REFUSALS_MAX, USERS_UNKNOWN, identify, wait_for_users,
 };
 use flotilla_listener::audit::AuditLine;
 use flotilla_listener::clients::Client;
@@ -38,11 +38,9 @@ pub(super) struct Access<'a> {
     refusals: u32,
     has_lacked_credentials: Cell<bool>,
     has_old_token: bool,
-    /// `token` is the hash of a password.
-    has_password: bool,
-    /// A confirmed list of users has accepted this login: its password was current, or it needed
-    /// none. Only such a login outlasts a change of passwords.
-    is_confirmed: bool,
+    /// A confirmed list of users has let this connection in without credentials. Only then does it
+    /// outlast the first password of the user `default`.
+    was_let_in: bool,
     is_turned_away: bool,
 }
 
@@ -53,6 +51,7 @@ impl<'a> Access<'a> {
         activity: &'a Activity,
         address: IpAddr,
         client_key: Option<TokenHash>,
+        was_let_in: bool,
     ) -> Access<'a> {
         Access {
             server,
@@ -67,8 +66,7 @@ impl<'a> Access<'a> {
             refusals: 0,
             has_lacked_credentials: Cell::new(false),
             has_old_token: false,
-            has_password: false,
-            is_confirmed: false,
+            was_let_in,
             is_turned_away: false,
         }
     }
@@ -87,17 +85,12 @@ impl<'a> Access<'a> {
         let token = self.token.or(self.client_key);
         self.activity.note_token(token);
         let node = &self.server.node;
-        // This comes first, because the list may be confirmed after the lookup.
-        let may_confirm = !self.is_confirmed && !node.may_lack_users();
+        self.was_let_in =
+            token.is_none() && (self.was_let_in || is_surely_open(self.server, self.client));
         self.identity = self.identify(token);
         self.has_old_token = token.is_some_and(|token| node.is_old_token(token));
-        if self.has_old_token && self.has_password && !self.is_confirmed {
-            self.identity = Identity::Unknown;
-        }
-        if name_of(&self.identity).is_some() {
-            self.is_confirmed |= may_confirm;
-        } else if token.is_none()
-            && self.is_confirmed
+        if self.was_let_in
+            && name_of(&self.identity).is_none()
             && let Some((name, rights)) = node.user_of(NO_PASSWORD)
         {
             self.identity = Identity::User { name, rights };
@@ -109,7 +102,7 @@ impl<'a> Access<'a> {
     }
 
     fn set_token(&mut self, token: Option<TokenHash>) {
-        self.is_confirmed = false;
+        self.was_let_in = false;
         self.token = token;
         self.checked = None;
         self.refresh();
@@ -118,16 +111,11 @@ impl<'a> Access<'a> {
     fn identify(&self, token: Option<TokenHash>) -> Identity {
         match token {
             Some(token) => identify(token, self.address, &self.server.options, &self.server.node),
-            None if self.client.trust() != Trust::Full || self.is_default_closed() => {
-                Identity::Unknown
+            None if is_open(self.server, self.client) => {
+                Identity::User { name: DEFAULT_USER.to_owned(), rights: Rights::ADMIN }
             }
-            None => Identity::User { name: DEFAULT_USER.to_owned(), rights: Rights::ADMIN },
+            None => Identity::Unknown,
         }
-    }
-
-    /// A stored user always needs credentials. Otherwise a client could avoid its rules.
-    fn is_default_closed(&self) -> bool {
-        self.server.node.users().contains_key(DEFAULT_USER)
     }
 
     fn password_login(&self, Credentials { user, token }: &Credentials) -> Option<PasswordLogin> {
@@ -177,15 +165,22 @@ impl User for Access<'_> {
         &self,
         credentials: &Credentials,
     ) -> Option<LocalBoxFuture<'_, Result<(), Value>>> {
-        let token = parse_token(credentials);
-        let is_for_default = credentials.user.as_ref().is_none_or(|user| user == DEFAULT_USER);
-        if (token.is_some() || is_for_default) && name_of(&self.identify(token)).is_some() {
+        let is_known = |token| name_of(&self.identify(Some(token))).is_some();
+        if parse_token(credentials).is_some_and(is_known) {
             return None;
         }
-        let login = self.password_login(credentials)?;
+        let credentials = credentials.clone();
         Some(Box::pin(async move {
-            let checked = self.server.options.passwords.check(&login).await;
-            checked.map_err(|error| self.refuse("auth", 401, &format!("TRYAGAIN {error}")))
+            let is_confirmed = wait_for_users(&self.server.node).await;
+            let is_for_default = credentials.user.as_ref().is_none_or(|user| user == DEFAULT_USER);
+            let needs_none = is_for_default && is_open(self.server, self.client);
+            match self.password_login(&credentials) {
+                Some(login) if is_confirmed && !needs_none => {
+                    let checked = self.server.options.passwords.check(&login).await;
+                    checked.map_err(|error| self.refuse("auth", 401, &format!("TRYAGAIN {error}")))
+                }
+                _ => Ok(()),
+            }
         }))
     }
 
@@ -194,8 +189,11 @@ impl User for Access<'_> {
         credentials @ Credentials { user, .. }: &Credentials,
     ) -> Result<(), Value> {
         let passwords = &self.server.options.passwords;
-        let password =
-            self.password_login(credentials).and_then(|login| passwords.token_of(&login));
+        // An outdated list may still have a removed password. This comes first, because the list
+        // may be confirmed after a lookup.
+        let is_outdated = self.server.node.may_lack_users();
+        let login = self.password_login(credentials).filter(|_| !is_outdated);
+        let password = login.and_then(|login| passwords.token_of(&login));
         let token = password.or_else(|| parse_token(credentials));
         let identity = self.identify(token);
         // Without required credentials, the default user accepts any password, as in Redis.
@@ -207,12 +205,11 @@ impl User for Access<'_> {
             (Some(name), user)
                 if user.as_ref().is_none_or(|user| *user == name || user == DEFAULT_USER) =>
             {
-                self.has_password = password.is_some();
                 self.set_token(token);
                 Ok(())
             }
             _ if matches!(identity, Identity::Unverified) => Err(users_unknown()),
-            _ if token.is_none() && self.server.node.may_lack_users() => Err(users_unknown()),
+            _ if token.is_none() && is_outdated => Err(users_unknown()),
             _ => {
                 self.refusals += 1;
                 let mut error =
@@ -226,7 +223,6 @@ impl User for Access<'_> {
     }
 
     fn log_out(&mut self) {
-        self.has_password = false;
         self.set_token(None);
     }
 
@@ -302,6 +298,18 @@ impl User for Access<'_> {
             if matches!(status, 401 | 403) { audit.add_refusal(line) } else { audit.add(line) }
         }
     }
+}
+
+/// Whether the client needs no credentials. A stored user `default` always needs them, or a client
+/// could avoid its rules.
+fn is_open(server: &RedisServer, client: &Client) -> bool {
+    client.trust() == Trust::Full && !server.node.users().contains_key(DEFAULT_USER)
+}
+
+/// Like [`is_open`], by a confirmed list of users.
+pub(super) fn is_surely_open(server: &RedisServer, client: &Client) -> bool {
+    // The first look only spares the node's lock. The list may be confirmed after it.
+    is_open(server, client) && !server.node.may_lack_users() && is_open(server, client)
 }
 
 pub(super) fn parse_token(credentials: &Credentials) -> Option<TokenHash> {

@@ -67,7 +67,7 @@ impl NodeHandle {
         !self.copy().old_tokens.is_empty()
     }
 
-    /// Whether unknown credentials may be valid.
+    /// Whether the list of users may be out of date.
     pub fn may_lack_users(&self) -> bool {
         self.with_node(|node| node.view().may_lack_users(self.clock().instant()))
     }

@@ -2,6 +2,7 @@
 
 use super::TestCluster;
 use crate::redis::Redis;
+use crate::releases::cluster::send;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use flotilla_api::redis::Value;
@@ -63,12 +64,6 @@ impl TestCluster {
     }
 }
 
-#[track_caller]
-fn assert_error(redis: &mut Redis, line: &str, part: &str) {
-    let reply = redis.try_run(line);
-    assert!(matches!(&reply, Value::Error(error) if error.contains(part)), "{line}: {reply:?}");
-}
-
 #[test]
 fn rules_hold_in_transactions_scripts_functions_and_http() {
     let cluster = TestCluster::small();
@@ -82,9 +77,9 @@ fn rules_hold_in_transactions_scripts_functions_and_http() {
     assert!(warnings.contains("worker is not an administrator"), "{warnings}");
 
     let mut stranger = Redis::at(cluster.redis_address());
-    assert_error(&mut stranger, "GET a", "NOAUTH");
+    stranger.assert_error("GET a", "NOAUTH");
     for credentials in ["work", "worker first", "former work", "nobody work"] {
-        assert_error(&mut stranger, &format!("AUTH {credentials}"), "WRONGPASS");
+        stranger.assert_error(&format!("AUTH {credentials}"), "WRONGPASS");
     }
     stranger.run("HELLO 3 AUTH worker work");
     let mut admin = cluster.log_in(0, "first");
@@ -102,12 +97,12 @@ fn rules_hold_in_transactions_scripts_functions_and_http() {
         "SUBSCRIBE __keyevent@0__:del",
         "ACL SETUSER worker +@all",
     ] {
-        assert_error(&mut worker, line, "NOPERM");
+        worker.assert_error(line, "NOPERM");
     }
     worker.run("MULTI");
     worker.run("APPEND a 0");
     admin.run("ACL SETUSER worker -append");
-    assert_error(&mut worker, "EXEC", "NOPERM");
+    worker.assert_error("EXEC", "NOPERM");
 
     for (credentials, line, status) in [
         ("worker:work", "GET /v1/kv/a", 200),
@@ -123,10 +118,10 @@ fn rules_hold_in_transactions_scripts_functions_and_http() {
     assert_eq!(worker.run("GET a"), Value::bulk("1"));
     let updated = cluster.run(&["user", "update", "worker", "--read=", "--write="]);
     assert_eq!(updated.0, 0, "{updated:?}");
-    assert_error(&mut worker, "FLUSHDB", "NOPERM");
+    worker.assert_error("FLUSHDB", "NOPERM");
     admin.run("ACL SETUSER worker -get -set");
-    assert_error(&mut worker, "GET a", "NOPERM");
-    assert_error(&mut worker, "SET a 2", "NOPERM");
+    worker.assert_error("GET a", "NOPERM");
+    worker.assert_error("SET a 2", "NOPERM");
     assert_eq!(cluster.status_for("worker:work", "GET /v1/kv/a"), 403);
     assert_eq!(cluster.status_for("worker:work", "PUT /v1/kv/a"), 403);
     let audit = std::fs::read_to_string(cluster.spec(0).data_dir.join("audit.log")).expect("a log");
@@ -147,8 +142,8 @@ fn rotation_reaches_all_nodes_and_keeps_connections() {
     let listed = cluster.succeed(&["user", "list"]);
     assert_eq!(listed, "app (2 passwords): read all keys; commands -@all +@read\n");
     admin.run("ACL SETUSER app <old");
-    assert_error(&mut cluster.log_in(1, "app new"), "AUTH app old", "WRONGPASS");
-    assert_error(&mut admin, "ACL SETUSER app <old", "does not exist");
+    cluster.log_in(1, "app new").assert_error("AUTH app old", "WRONGPASS");
+    admin.assert_error("ACL SETUSER app <old", "does not exist");
     connected.run("GET a");
     let replace = ["user", "password", "app", "--now"];
     assert_eq!(cluster.pipe(b"newest", &replace).1, "password set\n");
@@ -176,7 +171,7 @@ fn single_backup_has_the_users() {
     let users = "/v1/users?hashes=true";
     assert_eq!(other.json(users), cluster.json(users));
     other.log_in(0, token.trim());
-    assert_error(&mut other.log_in(0, "worker work"), "FLUSHALL", "NOPERM");
+    other.log_in(0, "worker work").assert_error("FLUSHALL", "NOPERM");
 }
 
 #[test]
@@ -188,28 +183,28 @@ fn off_and_urgent_changes_log_out() {
     let mut idle = cluster.log_in(0, "app old");
     admin.run("ACL SETUSER app off");
     admin.run("ACL SETUSER app resetpass >new on");
-    assert_error(&mut idle, "GET a", "NOAUTH");
+    idle.assert_error("GET a", "NOAUTH");
 
     for is_urgent in [false, true] {
         let mut anonymous = Redis::at(cluster.redis_address());
         anonymous.run("GET a");
         admin.run("ACL SETUSER default >first -flushall");
         anonymous.run("GET a");
-        assert_error(&mut anonymous, "FLUSHALL", "NOPERM");
+        anonymous.assert_error("FLUSHALL", "NOPERM");
         if is_urgent {
             assert_eq!(cluster.pipe(b"second", &["user", "password", "default", "--now"]).0, 0);
         } else {
             admin.run("ACL SETUSER default off");
             admin.run("ACL SETUSER default on");
         }
-        assert_error(&mut anonymous, "GET a", "NOAUTH");
+        anonymous.assert_error("GET a", "NOAUTH");
         cluster.succeed(&["user", "delete", "default"]);
     }
 
     cluster.succeed(&["user", "create", "default", "--read=a"]);
     for rule in [">third", "<third", "-flushall"] {
         admin.run(&format!("ACL SETUSER default {rule}"));
-        assert_error(&mut Redis::at(cluster.redis_address()), "FLUSHALL", "NOAUTH");
+        Redis::at(cluster.redis_address()).assert_error("FLUSHALL", "NOAUTH");
     }
 }
 
@@ -223,12 +218,12 @@ fn reset_leaves_no_token_of_a_former_certificate_user() {
     assert_eq!(rotate(&[]).0, 0);
     let mut admin = Redis::at(cluster.redis_address());
     for rule in ["resetpass", "reset", "off nopass"] {
-        assert_error(&mut admin, &format!("ACL SETUSER app {rule}"), "user rotate --now");
+        admin.assert_error(&format!("ACL SETUSER app {rule}"), "user rotate --now");
     }
     let token = rotate(&["--now"]).1;
     let mut app = cluster.log_in(0, token.trim());
     admin.run("ACL SETUSER app resetpass");
-    assert_error(&mut app, "GET a", "NOAUTH");
+    app.assert_error("GET a", "NOAUTH");
 }
 
 #[test]
@@ -238,7 +233,7 @@ fn new_rules_hold_for_waiting_clients_and_logs_hide_passwords() {
     admin.run("ACL SETUSER app on >secret ~* &* +@all -flushall");
     let mut watch = cluster.watch_as("app:secret");
     let mut app = cluster.log_in(0, "app secret");
-    let pop = std::thread::spawn(move || assert_error(&mut app, "BLPOP jobs 0", "NOPERM"));
+    let pop = std::thread::spawn(move || app.assert_error("BLPOP jobs 0", "NOPERM"));
     cluster.wait_for("a blocked client", || {
         format!("{:?}", admin.run("INFO clients")).contains("blocked_clients:1").then_some(())
     });
@@ -250,13 +245,13 @@ fn new_rules_hold_for_waiting_clients_and_logs_hide_passwords() {
     assert!(!watch.any(|line| line.contains("hidden")));
 
     admin.run("CONFIG SET slowlog-log-slower-than 0");
-    assert_error(&mut admin, "ACL SETUSER >hunter2", "invalid name");
+    admin.assert_error("ACL SETUSER >hunter2", "invalid name");
     let log = format!("{:?}", admin.run("SLOWLOG GET"));
     assert!(log.contains("SETUSER") && !log.contains("hunter2"), "{log}");
 }
 
 #[test]
-fn logins_at_an_outdated_node_end_when_it_catches_up() {
+fn outdated_node_accepts_no_password_and_keeps_no_anonymous_client() {
     let mut cluster = TestCluster::start_with(3, &["--shards", "1", "--insecure"]);
     let mut admin = Redis::at(cluster.redis_address());
     admin.run("ACL SETUSER app on >old ~* +@all");
@@ -268,13 +263,29 @@ fn logins_at_an_outdated_node_end_when_it_catches_up() {
     cluster.restart(2);
     let address = cluster.spec(2).resp.expect("a Redis port");
     cluster.wait_for("the Redis port", || TcpStream::connect(address).ok());
-    let mut outdated = [cluster.log_in(2, "app old"), Redis::at(address)];
-    for redis in &mut outdated {
-        redis.run("ACL WHOAMI");
+    let (mut app, mut anonymous) = (Redis::at(address), Redis::at(address));
+    anonymous.run("ACL WHOAMI");
+    for login in ["AUTH app old", "HELLO 2 AUTH app old", "AUTH app new"] {
+        app.assert_error(login, "LOADING");
     }
+    let header = format!("Authorization: Basic {}", BASE64_STANDARD.encode("app:old"));
+    let response = send(cluster.spec(2).http, "GET /metrics", &header, b"");
+    assert_eq!(response.expect("an answer").status, 503);
+
     cluster.restart(0);
     cluster.restart(1);
-    for redis in &mut outdated {
-        cluster.wait_for_logout(redis);
-    }
+    cluster.wait_for_logout(&mut anonymous);
+    cluster.wait_for("a login", || {
+        (!matches!(app.try_run("AUTH app new"), Value::Error(_))).then_some(())
+    });
+    app.assert_error("AUTH app old", "WRONGPASS");
+}
+
+#[test]
+fn idle_connection_outlasts_the_first_password() {
+    let cluster = TestCluster::small();
+    let mut idle = Redis::at(cluster.redis_address());
+    let mut admin = Redis::at(cluster.redis_address());
+    admin.run("ACL SETUSER default >secret");
+    idle.run("SET a 1");
 }

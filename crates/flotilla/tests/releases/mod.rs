@@ -18,6 +18,7 @@ mod refusals;
 mod replicas;
 mod stored_data;
 mod unfinished_work;
+mod users;
 
 use crate::binary as current_binary;
 use flotilla_protocol::request::Formats;

@@ -88,32 +88,33 @@ fn pop_in_flight_loses_no_job_while_the_majority_is_away_beyond_its_timeout() {
     assert_eq!(length, if reply == "$3" { ":0" } else { ":1" }, "{reply}");
 }
 
+/// The first node leads the control group until it is frozen.
 #[test]
 #[ignore = "long"]
-fn password_that_was_removed_during_a_freeze_gives_no_lasting_login() {
-    let dir = tempfile::tempdir().expect("a temporary directory");
-    let first = redis_spec("n1", dir.path(), None);
-    let [second, third] = ["n2", "n3"].map(|name| redis_spec(name, dir.path(), Some(&first)));
-    let processes = [&first, &second, &third].map(start_ready);
-    wait_healthy(&first);
-    assert_eq!(first_line(send(&first, "ACL SETUSER app on >old ~* +@all")), "+OK");
-    wait_for("a login", || (first_line(send(&third, "AUTH app old")) == "+OK").then_some(()));
-    let mut socket = send(&third, "PING");
-    let mut replies = BufReader::new(socket.try_clone().expect("a socket")).lines();
-    let mut next_reply = || replies.next().expect("a reply").expect("a line");
-    assert_eq!(next_reply(), "+PONG");
+fn password_that_was_removed_during_a_freeze_gives_no_login() {
+    for frozen in [0, 2] {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let first = redis_spec("n1", dir.path(), None);
+        let [second, third] = ["n2", "n3"].map(|name| redis_spec(name, dir.path(), Some(&first)));
+        let nodes = [&first, &second, &third];
+        let processes = nodes.map(start_ready);
+        wait_healthy(&first);
+        let succeed = |node, line| {
+            wait_for(line, || (first_line(send(node, line)) == "+OK").then_some(()));
+        };
+        succeed(&first, "ACL SETUSER app on >old ~* +@all");
+        succeed(nodes[frozen], "AUTH app old");
+        let mut socket = send(nodes[frozen], "PING");
+        let mut replies = BufReader::new(socket.try_clone().expect("a socket")).lines();
+        let mut next_reply = || replies.next().expect("a reply").expect("a line");
+        assert_eq!(next_reply(), "+PONG");
 
-    processes[2].signal(libc::SIGSTOP);
-    assert_eq!(first_line(send(&first, "ACL SETUSER app resetpass >new")), "+OK");
-    socket.write_all(b"AUTH app old\r\n").expect("sent");
-    sleep(Duration::from_secs(5));
-    processes[2].signal(libc::SIGCONT);
-
-    // The node refuses the password at once if it has caught up first.
-    if next_reply() == "+OK" {
-        wait_for("a logout", || {
-            socket.write_all(b"SET k v\r\n").expect("sent");
-            next_reply().contains("NOAUTH").then_some(())
-        });
+        processes[frozen].signal(libc::SIGSTOP);
+        succeed(&second, "ACL SETUSER app resetpass >new");
+        socket.write_all(b"AUTH app old\r\n").expect("sent");
+        sleep(Duration::from_secs(5));
+        processes[frozen].signal(libc::SIGCONT);
+        let reply = next_reply();
+        assert!(reply.starts_with("-WRONGPASS") || reply.starts_with("-LOADING"), "{reply}");
     }
 }

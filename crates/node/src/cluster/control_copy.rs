@@ -57,7 +57,7 @@ impl ControlCopy {
 
     /// When the copy was confirmed, if that is still valid.
     pub(crate) fn confirmed(&self, now: Instant) -> Option<Instant> {
-        self.confirmed.filter(|at| now.saturating_since(*at) < CONFIRMED_FOR)
+        self.confirmed.filter(|at| is_valid_confirmation(*at, now))
     }
 
     /// The control group's leader has answered a report that this node made at `report_at`.
@@ -200,6 +200,10 @@ impl ControlCopy {
             }
         }
     }
+}
+
+pub(crate) fn is_valid_confirmation(at: Instant, now: Instant) -> bool {
+    now.saturating_since(at) < CONFIRMED_FOR
 }
 
 /// This cluster may have made more changes since the recovery than the other node, so half the

@@ -31,6 +31,7 @@ use crate::turn::effect::{Notice, Waiter};
 use crate::turn::{Context, ControlGroup, FollowUp, Proposer, Turn};
 use bytes::Bytes;
 use control_copy::ControlCopy;
+pub(crate) use control_copy::is_valid_confirmation;
 use control_receiver::ControlReceiver;
 use control_sender::ControlSender;
 use flotilla_control::verdicts::Judge;

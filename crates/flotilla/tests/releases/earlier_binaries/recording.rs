@@ -1,13 +1,14 @@
 //! Writes the fixtures that do not exist yet. An existing one is never written again.
 
 use super::archive_recording::write_archive;
+use super::archives::follow;
 use super::{CLUSTERS, COMMIT_03, THIS_RELEASE, all_types, binary_of, write_cluster};
 use crate::cluster::TestCluster;
 use crate::releases::collections::start_with;
 use crate::releases::content::Content;
 use crate::releases::{
     RELEASE_01, RELEASE_02, archive, current_binary, current_source, documents, fixtures, names,
-    packed_writes,
+    packed_writes, users,
 };
 use std::fs;
 
@@ -94,6 +95,15 @@ fn record_level_7() {
         let mut cluster = TestCluster::new(1);
         documents::fill_index(&mut cluster);
         cluster.stop_all();
+        cluster
+    });
+    record("level-7", "one-users", || {
+        let mut cluster = TestCluster::new(1);
+        users::create(&mut cluster);
+        cluster.command_of(current_binary(), "backup backup");
+        let line = format!("backup --follow {} --interval 1s", cluster.path("archive").display());
+        follow(&cluster, current_binary(), &line, || true);
+        cluster.kill_all();
         cluster
     });
     record("level-7", "one-skipped", || {
