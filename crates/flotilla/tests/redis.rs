@@ -29,13 +29,13 @@ impl Redis {
         self.try_pipeline(&[line]).remove(0)
     }
 
-    /// Sends the commands in one write. All must succeed.
     #[track_caller]
     pub(crate) fn assert_error(&mut self, line: &str, part: &str) {
         let reply = self.try_run(line);
         assert!(matches!(&reply, Value::Error(error) if error.contains(part)), "{line}: {reply:?}");
     }
 
+    /// Sends the commands in one write. All must succeed.
     pub(crate) fn pipeline(&mut self, lines: &[String]) -> Vec<Value> {
         let replies = self.try_pipeline(lines);
         assert_eq!(replies.iter().find(|reply| matches!(reply, Value::Error(_))), None);

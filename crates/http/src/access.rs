@@ -153,9 +153,10 @@ pub(super) fn check_password<'a>(
     let (name, secret) = parse_credentials(headers.get(AUTHORIZATION)?.as_bytes())?;
     let (name, address) = (name?, connection.address);
     Some(Box::pin(async move {
-        let is_confirmed = wait_for_users(&*server.backend).await;
-        let login = password_login(server, &name, &secret, address).filter(|_| is_confirmed);
-        let Some(login) = login else { return Ok(()) };
+        if !wait_for_users(&*server.backend).await {
+            return Err(Problem::new(ErrorCode::NotReady, USERS_UNKNOWN));
+        }
+        let Some(login) = password_login(server, &name, &secret, address) else { return Ok(()) };
         let checked = server.options.passwords.check(&login).await;
         checked.map_err(|error| Problem::new(ErrorCode::Overloaded, error.to_string()))
     }))

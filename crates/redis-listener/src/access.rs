@@ -1,6 +1,7 @@
 //! The user of a connection. The password of `AUTH` is a token, or one that a user has chosen.
 
 use crate::activity::Activity;
+use crate::open_port::{Opening, lacks_default_user};
 use crate::operator::client_id;
 use crate::{RedisServer, surplus};
 use flotilla_api::Token;
@@ -38,9 +39,8 @@ pub(super) struct Access<'a> {
     refusals: u32,
     has_lacked_credentials: Cell<bool>,
     has_old_token: bool,
-    /// A confirmed list of users has let this connection in without credentials. Only then does it
-    /// outlast the first password of the user `default`.
-    was_let_in: bool,
+    /// When it connected or logged out.
+    anonymous_since: Opening,
     is_turned_away: bool,
 }
 
@@ -51,7 +51,7 @@ impl<'a> Access<'a> {
         activity: &'a Activity,
         address: IpAddr,
         client_key: Option<TokenHash>,
-        was_let_in: bool,
+        anonymous_since: Opening,
     ) -> Access<'a> {
         Access {
             server,
@@ -66,7 +66,7 @@ impl<'a> Access<'a> {
             refusals: 0,
             has_lacked_credentials: Cell::new(false),
             has_old_token: false,
-            was_let_in,
+            anonymous_since,
             is_turned_away: false,
         }
     }
@@ -85,12 +85,12 @@ impl<'a> Access<'a> {
         let token = self.token.or(self.client_key);
         self.activity.note_token(token);
         let node = &self.server.node;
-        self.was_let_in =
-            token.is_none() && (self.was_let_in || is_surely_open(self.server, self.client));
         self.identity = self.identify(token);
         self.has_old_token = token.is_some_and(|token| node.is_old_token(token));
-        if self.was_let_in
+        if token.is_none()
             && name_of(&self.identity).is_none()
+            && self.client.trust() == Trust::Full
+            && self.server.open_port.was_open_since(self.anonymous_since)
             && let Some((name, rights)) = node.user_of(NO_PASSWORD)
         {
             self.identity = Identity::User { name, rights };
@@ -102,7 +102,9 @@ impl<'a> Access<'a> {
     }
 
     fn set_token(&mut self, token: Option<TokenHash>) {
-        self.was_let_in = false;
+        if token.is_none() {
+            self.anonymous_since = self.server.open_port.begin(&self.server.node);
+        }
         self.token = token;
         self.checked = None;
         self.refresh();
@@ -173,14 +175,15 @@ impl User for Access<'_> {
         Some(Box::pin(async move {
             let is_confirmed = wait_for_users(&self.server.node).await;
             let is_for_default = credentials.user.as_ref().is_none_or(|user| user == DEFAULT_USER);
-            let needs_none = is_for_default && is_open(self.server, self.client);
-            match self.password_login(&credentials) {
-                Some(login) if is_confirmed && !needs_none => {
-                    let checked = self.server.options.passwords.check(&login).await;
-                    checked.map_err(|error| self.refuse("auth", 401, &format!("TRYAGAIN {error}")))
-                }
-                _ => Ok(()),
+            if is_for_default && is_open(self.server, self.client) {
+                return Ok(());
             }
+            if !is_confirmed {
+                return Err(users_unknown());
+            }
+            let Some(login) = self.password_login(&credentials) else { return Ok(()) };
+            let checked = self.server.options.passwords.check(&login).await;
+            checked.map_err(|error| self.refuse("auth", 401, &format!("TRYAGAIN {error}")))
         }))
     }
 
@@ -300,16 +303,8 @@ impl User for Access<'_> {
     }
 }
 
-/// Whether the client needs no credentials. A stored user `default` always needs them, or a client
-/// could avoid its rules.
 fn is_open(server: &RedisServer, client: &Client) -> bool {
-    client.trust() == Trust::Full && !server.node.users().contains_key(DEFAULT_USER)
-}
-
-/// Like [`is_open`], by a confirmed list of users.
-pub(super) fn is_surely_open(server: &RedisServer, client: &Client) -> bool {
-    // The first look only spares the node's lock. The list may be confirmed after it.
-    is_open(server, client) && !server.node.may_lack_users() && is_open(server, client)
+    client.trust() == Trust::Full && lacks_default_user(&server.node)
 }
 
 pub(super) fn parse_token(credentials: &Credentials) -> Option<TokenHash> {

@@ -1,7 +1,7 @@
 //! Serves one connection: passes its bytes to `flotilla_redis`, and closes it in the end.
 
 use crate::RedisServer;
-use crate::access::{Access, is_surely_open};
+use crate::access::Access;
 use crate::activity::{Activity, Wait};
 use crate::input::Input;
 use crate::operator::{Addresses, Observer, client_id};
@@ -44,7 +44,7 @@ pub(super) async fn serve(
         descriptor: socket.as_raw_fd(),
     };
     // A connection of a pool may send its first byte after the port has got a password.
-    let was_let_in = is_surely_open(server, client);
+    let since = server.open_port.begin(&server.node);
     let opened = activity.unless_overdue(server, pin!(open(&server.options, socket))).await;
     let Some(socket) = opened.transpose()?.flatten() else { return Ok(()) };
     let dismissal = activity.dismissal().clone();
@@ -56,7 +56,7 @@ pub(super) async fn serve(
     }
     let buffers = listed.buffers();
     let client_key = token_of_certificate(&socket, &server.node);
-    let user = Access::new(server, client, activity, addresses.client.ip(), client_key, was_let_in);
+    let user = Access::new(server, client, activity, addresses.client.ip(), client_key, since);
     let tools = Box::new(Observer::new(server, listed));
     let mut connection = Connection::new(&server.service, Box::new(user), tools);
     let socket = ClientSocket::new(socket, server.node.admission(), &server.options.memory);

@@ -8,7 +8,7 @@
 //! | `activity` | finds stalled connections, and ends dismissed ones in time |
 //! | `backlog` | commands that wait until the client reads earlier replies |
 //! | `surplus` | connections over the limit, for administrators |
-//! | `access` | the user of a connection |
+//! | `access`, `open_port` | the user of a connection; which ones came before the first password |
 //! | `info`, `role` | `CLUSTER`; whether a client sees a master |
 //! | `health` | whether the node serves any key, for `PING` and `INFO` |
 //! | `operator` | `CLIENT LIST`, `MONITOR`, `SLOWLOG`, `INFO`, `CONFIG` |
@@ -22,6 +22,7 @@ mod connection;
 mod health;
 mod info;
 mod input;
+mod open_port;
 mod operator;
 mod role;
 pub mod sentinel;
@@ -42,6 +43,7 @@ use flotilla_redis::sentinel::Sentinel;
 use flotilla_redis::{Settings, Shared, Subscribers};
 use flotilla_runtime::handle::NodeHandle;
 use flotilla_types::{Pool, Rng};
+use open_port::OpenPort;
 use operator::{Rates, SharedTools};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -95,6 +97,7 @@ struct RedisServer {
     open: RefCell<BTreeMap<u64, Rc<Activity>>>,
     /// The number of sweeps so far: a cheap clock.
     sweeps: Cell<u32>,
+    open_port: OpenPort,
     rates: Rates,
     /// While it stops or awaits its removal: the sweep that ends all waits of connections.
     last_sweep: Cell<Option<u32>>,
@@ -147,6 +150,7 @@ impl RedisShared {
                 backlogs: self.options.unread.redis_backlogs.clone(),
                 open: RefCell::default(),
                 sweeps: Cell::new(0),
+                open_port: OpenPort::default(),
                 rates: Rates::default(),
                 last_sweep: Cell::new(None),
                 cut_off_since: Cell::new(None),
@@ -230,6 +234,7 @@ impl Service for RedisServer {
     fn sweep(&self, _tasks: &mut Tasks) {
         self.sweeps.set(self.sweeps.get() + 1);
         self.rates.update(&self.metrics);
+        self.open_port.observe(&self.node);
         if self.sweeps.get().is_multiple_of(SWEEPS_PER_TOKEN_CHECK) && self.node.has_old_tokens() {
             self.shared.tools.clients.find_old_tokens(&self.node, &self.options.old_tokens);
         }

@@ -23,6 +23,12 @@ const CONFIRMED_FOR: Duration = Duration::from_secs(3);
 pub(crate) struct ControlCopy {
     /// When this node made the last report that confirmed its copy.
     confirmed: Option<Instant>,
+    /// The last report at which the leader had no change that this node lacks now. Unlike
+    /// `confirmed`, it outlasts later changes.
+    caught_up: Option<Instant>,
+    /// It becomes `caught_up` when this node has that epoch. A voter applies each change a moment
+    /// after its leader, so under many changes the epochs are never equal.
+    awaited: Option<(u64, Instant)>,
     /// The node that confirms it, and since when without a break.
     confirmed_by: Option<(NodeId, Instant)>,
     /// When this node made the last report that the control group's leader has answered, or a
@@ -44,6 +50,8 @@ impl ControlCopy {
     pub(super) fn new() -> ControlCopy {
         ControlCopy {
             confirmed: None,
+            caught_up: None,
+            awaited: None,
             confirmed_by: None,
             leader_heard: Instant::ZERO,
             claims: IdMap::new(),
@@ -60,6 +68,33 @@ impl ControlCopy {
         self.confirmed.filter(|at| is_valid_confirmation(*at, now))
     }
 
+    /// Whether a copy of this epoch has all changes up to a recent moment.
+    pub(crate) fn is_recent(&self, epoch: u64, now: Instant) -> bool {
+        self.caught_up_at(epoch).is_some_and(|at| is_valid_confirmation(at, now))
+    }
+
+    /// Whether a quorum has recently confirmed a leader. One that was paused or cut off leads until
+    /// it notices its successor.
+    pub(crate) fn has_heard_quorum(&self, now: Instant) -> bool {
+        is_valid_confirmation(self.leader_heard, now)
+    }
+
+    fn caught_up_at(&self, epoch: u64) -> Option<Instant> {
+        let reached = self.awaited.filter(|(awaited, _)| *awaited <= epoch).map(|(_, at)| at);
+        self.caught_up.max(reached)
+    }
+
+    fn await_epoch(&mut self, epoch: u64, report_at: Instant, cx: &Context) {
+        let (own, now) = (cx.control.epoch, cx.now.instant);
+        self.caught_up = self.caught_up_at(own);
+        self.awaited.take_if(|(awaited, at)| *awaited <= own || !is_valid_confirmation(*at, now));
+        if epoch == own {
+            self.caught_up = self.caught_up.max(Some(report_at));
+        } else {
+            self.awaited.get_or_insert((epoch, report_at));
+        }
+    }
+
     /// The control group's leader has answered a report that this node made at `report_at`.
     pub(crate) fn handle_epoch(
         &mut self,
@@ -72,6 +107,10 @@ impl ControlCopy {
         // A recovered leader says nothing about the control group that this node knows.
         if epoch >= cx.control.epoch && !is_after_recovery(epoch, cx) {
             self.leader_heard = self.leader_heard.max(report_at);
+        }
+        // A later time belongs to a report of an earlier process.
+        if epoch >= cx.control.epoch && report_at <= cx.now.instant {
+            self.await_epoch(epoch, report_at, cx);
         }
         match epoch.cmp(&cx.control.epoch) {
             Ordering::Less => {} // The sender does not lead any more.
@@ -202,7 +241,7 @@ impl ControlCopy {
     }
 }
 
-pub(crate) fn is_valid_confirmation(at: Instant, now: Instant) -> bool {
+fn is_valid_confirmation(at: Instant, now: Instant) -> bool {
     now.saturating_since(at) < CONFIRMED_FOR
 }
 

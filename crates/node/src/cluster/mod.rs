@@ -31,7 +31,6 @@ use crate::turn::effect::{Notice, Waiter};
 use crate::turn::{Context, ControlGroup, FollowUp, Proposer, Turn};
 use bytes::Bytes;
 use control_copy::ControlCopy;
-pub(crate) use control_copy::is_valid_confirmation;
 use control_receiver::ControlReceiver;
 use control_sender::ControlSender;
 use flotilla_control::verdicts::Judge;
@@ -130,10 +129,10 @@ impl Cluster {
             turn.send(from, self.control_sender.announcement(&cx.control));
         }
         if control.is_current {
-            turn.send(
-                from,
-                PeerMessage::ControlEpoch { epoch: cx.control.epoch, report_at: report.at },
-            );
+            if self.control_copy.has_heard_quorum(cx.now.instant) {
+                let epoch = cx.control.epoch;
+                turn.send(from, PeerMessage::ControlEpoch { epoch, report_at: report.at });
+            }
             if let Some(time) = cx.peers.cluster_time(report.at, cx.now) {
                 turn.send(from, time);
             }

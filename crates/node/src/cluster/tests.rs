@@ -85,7 +85,12 @@ impl TestCluster {
 
     /// A node reports that it leads these groups.
     fn hear(&mut self, node: u64, led: IdMap<GroupId, GroupReport>) {
-        let report = Report {
+        let report = self.report(led);
+        self.cluster.reports.add(NodeId(node), report, self.cx.now.instant);
+    }
+
+    fn report(&self, led: IdMap<GroupId, GroupReport>) -> Report {
+        Report {
             usage: Default::default(),
             indexes: Default::default(),
             waiting_copies: Vec::new(),
@@ -104,8 +109,7 @@ impl TestCluster {
             links: IdMap::new(),
             groups: led,
             figures: flotilla_protocol::report::Figures::default(),
-        };
-        self.cluster.reports.add(NodeId(node), report, self.cx.now.instant);
+        }
     }
 
     fn watch(&mut self, control: &ControlGroup) -> Effects {
@@ -215,6 +219,38 @@ fn node_that_was_recovered_apart_is_never_followed() {
         is_blamed |= blames_other_node(&test.watch(&FOLLOWER));
     }
     assert!(is_blamed);
+}
+
+#[test]
+fn copy_that_is_always_one_change_behind_stays_recent() {
+    let mut test = TestCluster::new();
+    let is_recent = |test: &TestCluster| {
+        test.cluster.control_copy.is_recent(test.cx.control.epoch, test.cx.now.instant)
+    };
+    test.at(10).confirm(1);
+    assert!(!is_recent(&test));
+    for seconds in 11..20 {
+        test.cx.control.epoch += 1;
+        test.at(seconds).confirm(1);
+        assert!(is_recent(&test), "{seconds}");
+    }
+    for seconds in 20..30 {
+        test.at(seconds).confirm(1);
+    }
+    assert!(!is_recent(&test), "it has not caught up since 18 s");
+}
+
+#[test]
+fn leader_without_a_recent_quorum_confirms_no_copy() {
+    let mut test = TestCluster::new();
+    test.cluster.control_copy.note_quorum(at(10).instant);
+    let is_confirmed = [12, 13].map(|seconds| {
+        let report = test.at(seconds).report(IdMap::new()).encode();
+        test.cluster.handle_report(NodeId(2), report, &LEADER, &test.cx, &mut test.turn);
+        let mut sent = test.turn.effects.messages.drain(..);
+        sent.any(|(_, message)| matches!(message, PeerMessage::ControlEpoch { .. }))
+    });
+    assert_eq!(is_confirmed, [true, false]);
 }
 
 /// A leader that was replaced while it was paused confirms an old control state for some time.

@@ -699,12 +699,16 @@ fn security(facts: &Facts) -> Judgement {
     let open = insecure_nodes(&facts.status).join(", ");
     let fix = "give clients tokens or passwords, then restart one node at a time: without \
                --insecure if they use TLS, or else with --require-credentials";
-    let problem = (!open.is_empty())
-        .then(|| (format!("anyone on the network has full access through {open}"), fix.to_owned()));
+    let problem = (!open.is_empty()).then(|| {
+        (
+            format!("anyone on the network has full access through {open}, at least over HTTP"),
+            fix.to_owned(),
+        )
+    });
     let is_closed = plain_clients(facts).is_none();
     (
         problem.into_iter().collect(),
-        is_closed.then(|| "clients on the network need TLS and a token".to_owned()),
+        is_closed.then(|| "clients on the network need TLS and credentials".to_owned()),
     )
 }
 

@@ -124,7 +124,7 @@ fn healthy_cluster_has_one_line_per_check() {
         "memory: at least 8.00 GiB available",
         "versions: all nodes run 0.9.0 (format 1)",
         "certificates: none expires within a week",
-        "security: clients on the network need TLS and a token",
+        "security: clients on the network need TLS and credentials",
         "rebalancing: on",
         "stored data: no damaged replicas",
     ];
@@ -140,7 +140,7 @@ fn each_problem_is_found_with_its_fix_and_nothing_else() {
         (
             |facts| facts.status.nodes[1].plain_links = true,
             &[(
-                "anyone on the network has full access through n2",
+                "anyone on the network has full access through n2, at least over HTTP",
                 "give clients tokens and https:// URLs, then restart one node at a time without \
                  --insecure",
             )],

@@ -75,7 +75,8 @@ pub(super) fn read_text(flag: &str, path: &Path) -> anyhow::Result<String> {
 pub(super) fn read_password(file: Option<&Path>) -> anyhow::Result<String> {
     let text = if file.is_none() && stdin().is_terminal() {
         let password = prompt("Password: ")?;
-        ensure!(prompt("Again: ")? == password, "the two passwords differ");
+        let is_repeated = password.trim_ascii().is_empty() || prompt("Again: ")? == password;
+        ensure!(is_repeated, "the two passwords differ");
         password
     } else {
         read_text("--password-file", file.unwrap_or(Path::new("-")))?

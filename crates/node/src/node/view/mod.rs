@@ -3,7 +3,7 @@
 mod evidence;
 mod status;
 
-use crate::cluster::{Cluster, is_valid_confirmation};
+use crate::cluster::Cluster;
 use crate::cluster_health::JOIN_TIME;
 use crate::router::{LocalReplicas, Router};
 use crate::shards::Shards;
@@ -126,10 +126,9 @@ impl View<'_> {
     /// started, or is cut off. The caller gives the time, because the last event of a node that was
     /// frozen can be long ago.
     pub fn may_lack_users(&self, now: Instant) -> bool {
-        let quorum_at = self.shards.control_confirmed_at(self.cx);
-        let still_leads = self.shards.has_latest_control()
-            && quorum_at.is_some_and(|at| is_valid_confirmation(at, now));
-        !still_leads && self.cluster.control_copy.confirmed(now).is_none()
+        let copy = &self.cluster.control_copy;
+        let still_leads = self.shards.has_latest_control() && copy.has_heard_quorum(now);
+        !still_leads && !copy.is_recent(self.cx.control.epoch, now)
     }
 
     /// The time by the clocks of the nodes; 0 while it is not known.
