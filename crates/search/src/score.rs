@@ -77,7 +77,8 @@ impl Statistics {
 /// The factor of a term's rarity. Each occurrence adds the weight of its field to the frequency.
 #[inline]
 pub(crate) fn presence(frequency: f64, damping: f64) -> f64 {
-    (SATURATION + 1.0) / (1.0 + damping / frequency)
+    let frequency = frequency.min(f64::MAX);
+    (SATURATION + 1.0) * (frequency / (frequency + damping))
 }
 
 /// Huge weights must give neither infinity nor NaN.

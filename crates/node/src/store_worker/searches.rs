@@ -143,7 +143,7 @@ impl SearchJob {
 
 pub(super) fn run(job: SearchJob, events: &mut Vec<Event>) -> Result<Reply, StoreError> {
     let SearchJob { view, task, changes, tuning, .. } = job;
-    let rows = ViewRows::new(view, tuning);
+    let rows = ViewRows::new(view.with_cache(), tuning);
     let answer = match Task::decode(task) {
         Ok(task) => rows.explain(task.run(&rows, changes))?,
         Err(error) => Answer::Refused(format!("the step of a search is invalid: {error}")),

@@ -12,6 +12,7 @@ use crate::stop::{Stop, Valid};
 use crate::{Number, Search, Statistics};
 use std::cell::{self, RefCell};
 use std::collections::BTreeMap;
+use std::iter::zip;
 use std::ops::ControlFlow;
 
 /// The lists that one step keeps, so that it finds those of a scored term only once.
@@ -42,6 +43,7 @@ pub(crate) struct Matcher<'a> {
     plan: &'a Plan<'a>,
     /// By the positions of their terms.
     kept: RefCell<BTreeMap<usize, Lists>>,
+    kept_ids: RefCell<BTreeMap<usize, Bitmap>>,
 }
 
 /// The postings of a term of the query: lists in one buffer, each with its end and its weight.
@@ -82,7 +84,14 @@ impl<'a> Matcher<'a> {
         shape: &'a Shape<'a>,
         visible: Bitmap,
     ) -> Matcher<'a> {
-        Matcher { reader, shape, visible, plan, kept: RefCell::default() }
+        Matcher {
+            reader,
+            shape,
+            visible,
+            plan,
+            kept: RefCell::default(),
+            kept_ids: RefCell::default(),
+        }
     }
 
     /// All matches, and the entries that may match depending on their vectors.
@@ -101,35 +110,51 @@ impl<'a> Matcher<'a> {
         let mut documents_with_term = Vec::new();
         for term in search.scored_terms() {
             let has_effect = search.query.terms[term].weight > 0.0;
-            let count = if has_effect { self.with_term(term, ids)?.count() } else { 0 };
+            let count = if has_effect { self.count_with_term(term, ids)? } else { 0 };
             documents_with_term.push(count as u64);
         }
         let words_in =
             |ids| Ok::<_, Stop>(self.by_length(ids, f64::from)?.iter().sum::<f64>() as u64);
-        let mut others = self.reader.live()?;
-        others.remove(ids);
-        let words = if others.count() < ids.count() {
-            self.reader.segment().words.checked_sub(words_in(&others)?).valid()?
+        let (segment, count) = (self.reader.segment(), ids.count());
+        let words = if count == segment.live() {
+            segment.words
+        } else if 2 * count > segment.live() {
+            let mut others = self.reader.live()?;
+            others.remove(ids);
+            segment.words.checked_sub(words_in(&others)?).valid()?
         } else {
             words_in(ids)?
         };
-        Ok(Statistics::new(ids.count() as u64, words, documents_with_term))
+        Ok(Statistics::new(count as u64, words, documents_with_term))
+    }
+
+    /// It keeps the visible ids of the term, because the query needs them next.
+    fn count_with_term(&self, term: usize, within: &Bitmap) -> Result<usize, Stop> {
+        let ids = self.with_term(term, within)?;
+        let count = ids.count();
+        if *within == self.visible && self.plan.reserve(self.len() / 8) {
+            self.kept_ids.borrow_mut().insert(term, ids);
+        }
+        Ok(count)
     }
 
     /// In the order of the ids.
     pub(crate) fn scores(&self, ids: &Bitmap, statistics: &Statistics) -> Result<Vec<f64>, Stop> {
         let search = self.plan.search;
-        let mut scores = match self.shape.position_of(Column::Score) {
-            Some(column) => self.reader.numbers(column, ids, |cell| {
+        let own_factors = self.shape.position_of(Column::Score).map(|column| {
+            self.reader.numbers(column, ids, |cell| {
                 let own = f64::from_be_bytes(cell.try_into().ok()?);
                 own.is_finite().then(|| search.factor(own))
-            })?,
-            None => vec![search.schema.score; ids.count()],
-        };
-        if search.needs_statistics() {
-            for (score, sum) in scores.iter_mut().zip(self.sums_of_terms(ids, statistics)?) {
-                *score = product(sum, *score);
-            }
+            })
+        });
+        let (own_factors, factor) = (own_factors.transpose()?, search.schema.score);
+        if !search.needs_statistics() {
+            return Ok(own_factors.unwrap_or_else(|| vec![factor; ids.count()]));
+        }
+        let mut scores = self.sums_of_terms(ids, statistics)?;
+        match own_factors {
+            Some(own) => zip(&mut scores, own).for_each(|(sum, own)| *sum = product(*sum, own)),
+            None => scores.iter_mut().for_each(|sum| *sum = product(*sum, factor)),
         }
         Ok(scores)
     }
@@ -139,8 +164,7 @@ impl<'a> Matcher<'a> {
         let dampings = self.by_length(ids, |words| statistics.damping(words))?;
         let places = ids.places();
         let mut sums = vec![0.0; dampings.len()];
-        // The first one takes the other ids, which saves a branch for each posting.
-        let mut frequencies = vec![0.0; 1 + dampings.len()];
+        let mut frequencies = vec![0.0; dampings.len() + 1];
         for (position, term) in search.scored_terms().enumerate() {
             let weight = product(search.query.terms[term].weight, statistics.rarity(position));
             if weight == 0.0 {
@@ -149,15 +173,10 @@ impl<'a> Matcher<'a> {
             let mut is_found = false;
             self.for_each_list(term, ids, &mut |list, weight| {
                 is_found = true;
-                add_frequencies(list, weight, &places, &mut frequencies)
+                postings::add_frequencies(list, weight, &places, &mut frequencies)
             })?;
             if is_found {
-                for ((sum, frequency), damping) in
-                    sums.iter_mut().zip(&frequencies[1..]).zip(&dampings)
-                {
-                    *sum += weight * presence(*frequency, *damping);
-                }
-                frequencies.fill(0.0);
+                move_to_sums(weight, &mut frequencies, &dampings, &mut sums);
                 self.reader.meter().spend(sums.len() / 4);
             }
         }
@@ -214,6 +233,10 @@ impl<'a> Matcher<'a> {
     }
 
     fn with_term(&self, term: usize, within: &Bitmap) -> Result<Bitmap, Stop> {
+        if let Some(mut ids) = self.kept_ids.borrow().get(&term).cloned() {
+            ids.keep(within);
+            return Ok(ids);
+        }
         if let Some(ids) = self.with_value_in_column(term, within)? {
             return Ok(ids);
         }
@@ -331,19 +354,11 @@ impl<'a> Matcher<'a> {
     }
 }
 
-fn add_frequencies(
-    list: &[u8],
-    weight: f64,
-    places: &[u32],
-    frequencies: &mut [f64],
-) -> Option<()> {
-    postings::for_each(
-        list,
-        places.len(),
-        #[inline(always)]
-        |id, count| {
-            frequencies[places[id] as usize] += weight * f64::from(count as u32);
-            Some(())
-        },
-    )
+/// Adds the score of one term to each sum, and resets its frequencies. Wider instructions give the
+/// same numbers.
+#[multiversion::multiversion(targets("x86_64+avx2"))]
+fn move_to_sums(weight: f64, frequencies: &mut [f64], dampings: &[f64], sums: &mut [f64]) {
+    for ((sum, frequency), damping) in zip(sums, frequencies).zip(dampings) {
+        *sum += weight * presence(std::mem::take(frequency), *damping);
+    }
 }

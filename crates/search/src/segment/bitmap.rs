@@ -9,6 +9,55 @@ pub(crate) struct Bitmap {
     len: usize,
 }
 
+/// Numbers the ids of a bitmap in ascending order, from 0.
+pub(crate) struct Places<'a> {
+    ids: &'a Bitmap,
+    /// For each word, the ids in all earlier ones.
+    before_words: Vec<u32>,
+}
+
+/// The baseline of x86-64 lacks an instruction for this.
+#[multiversion::multiversion(targets("x86_64+avx2+popcnt"))]
+fn count_ones(words: &[u64]) -> usize {
+    words.iter().map(|word| word.count_ones() as usize).sum()
+}
+
+/// How many bits of the word are set below this one.
+#[inline(always)]
+pub(super) fn ones_below(word: u64, bit: u32) -> usize {
+    (word & !(u64::MAX << bit)).count_ones() as usize
+}
+
+impl Places<'_> {
+    pub(crate) fn segment_len(&self) -> usize {
+        self.ids.len
+    }
+
+    /// For each 64 ids: their bits, and the first place among them.
+    #[inline(always)]
+    pub(super) fn words(&self) -> impl Iterator<Item = (u64, usize)> {
+        self.ids.words.iter().zip(&self.before_words).map(|(word, first)| (*word, *first as usize))
+    }
+
+    /// Whether the id is among them, and the place that it has or would have.
+    #[inline(always)]
+    pub(super) fn of(&self, id: usize) -> (bool, usize) {
+        let (word, bit) = (self.ids.words[id / 64], (id % 64) as u32);
+        (word >> bit & 1 == 1, self.before_words[id / 64] as usize + ones_below(word, bit))
+    }
+
+    /// The place must exist.
+    pub(crate) fn id_at(&self, place: usize) -> usize {
+        let number = self.before_words.partition_point(|first| *first as usize <= place) - 1;
+        let mut bits = self.ids.words[number];
+        for _ in self.before_words[number] as usize..place {
+            bits &= bits - 1;
+        }
+        assert_ne!(bits, 0, "the place exists");
+        64 * number + bits.trailing_zeros() as usize
+    }
+}
+
 impl Bitmap {
     pub(crate) fn none(len: usize) -> Bitmap {
         Bitmap { words: vec![0; len.div_ceil(64)], len }
@@ -57,7 +106,7 @@ impl Bitmap {
     }
 
     pub(crate) fn count(&self) -> usize {
-        self.words.iter().map(|word| word.count_ones() as usize).sum()
+        count_ones(&self.words)
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -125,16 +174,14 @@ impl Bitmap {
         self.words_in(range).any(|(_, bits)| bits != 0)
     }
 
-    /// For each id of the segment: 0 if it is not among these, and otherwise its place from 1 on.
-    pub(crate) fn places(&self) -> Vec<u32> {
-        let mut places = vec![0; self.len];
-        let mut place = 0;
-        self.try_for_each_in(0..self.len, |id| {
-            place += 1;
-            places[id] = place;
-            Some(())
-        });
-        places
+    pub(crate) fn places(&self) -> Places<'_> {
+        let mut count = 0;
+        let add = |word: &u64| {
+            let before = count;
+            count += word.count_ones();
+            before
+        };
+        Places { ids: self, before_words: self.words.iter().map(add).collect() }
     }
 
     /// The first id of each word, and its bits within the range.
@@ -173,8 +220,9 @@ mod tests {
                 below.keep_below(cut);
                 from.keep_from(cut);
                 assert!(below.ids().eq(0..cut.min(len)) && from.ids().eq(cut..len));
-                let places = (0..len).map(|id| (id + 1).saturating_sub(cut) as u32);
-                assert!(from.places().into_iter().eq(places));
+                let places = from.places();
+                assert!((0..len).all(|id| places.of(id) == (id >= cut, id.saturating_sub(cut))));
+                assert!((0..from.count()).map(|place| places.id_at(place)).eq(cut..len));
                 assert_eq!(from.has_any_in(0..len / 2), cut < len / 2);
                 assert_eq!(below.has_any_in(len / 2..len), cut.min(len) > len / 2);
                 assert_eq!(Bitmap::decode(len, &from.encode()), Some(from));

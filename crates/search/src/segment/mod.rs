@@ -19,7 +19,7 @@ mod strings;
 pub(crate) mod varint;
 mod writer;
 
-pub(crate) use bitmap::Bitmap;
+pub(crate) use bitmap::{Bitmap, Places};
 pub(crate) use dictionary::Terms;
 pub(crate) use reader::{Reader, RowSource};
 pub(crate) use writer::{Directory, Row, Writer};

@@ -3,7 +3,8 @@
 //! A list begins with twice the length of its ids, plus one if they are a bitmap. Otherwise each
 //! is the number of ids that it skips. The counts follow, unless all are 1.
 
-use super::{Bitmap, varint};
+use super::bitmap::ones_below;
+use super::{Bitmap, Places, varint};
 
 /// With more than this share of all ids, a bitmap is shorter than gaps.
 const BITMAP_DIVISOR: usize = 8;
@@ -62,6 +63,57 @@ pub(crate) fn for_each(
     Some(())
 }
 
+/// Adds each count, times the weight, to the frequency at the place of its id. The other ids
+/// may add to one more frequency at the end. `None` if the list is invalid.
+#[multiversion::multiversion(targets("x86_64+avx2+bmi1+bmi2+popcnt"))]
+pub(crate) fn add_frequencies(
+    list: &[u8],
+    weight: f64,
+    places: &Places<'_>,
+    frequencies: &mut [f64],
+) -> Option<()> {
+    let Some((words, counts)) = as_bitmap_with_short_counts(list) else {
+        let surplus = frequencies.len() - 1;
+        return for_each(
+            list,
+            places.segment_len(),
+            #[inline(always)]
+            |id, count| {
+                // A branch here would often be mispredicted.
+                let (is_wanted, place) = places.of(id);
+                let place = std::hint::select_unpredictable(is_wanted, place, surplus);
+                frequencies[place] += weight * f64::from(count as u32);
+                Some(())
+            },
+        );
+    };
+    // Each count has a known position, so the other ids cost nothing.
+    let mut first_count = 0;
+    for (own, (wanted, first_place)) in words.iter().zip(places.words()) {
+        let own = u64::from_le_bytes(*own);
+        let mut both = own & wanted;
+        while both != 0 {
+            let bit = both.trailing_zeros();
+            let count = match counts {
+                [] => 1,
+                _ => *counts.get(first_count + ones_below(own, bit))?,
+            };
+            frequencies[first_place + ones_below(wanted, bit)] += weight * f64::from(count);
+            both &= both - 1;
+        }
+        first_count += own.count_ones() as usize;
+    }
+    Some(())
+}
+
+/// The words of its bitmap and its counts, if each count has at most one byte.
+#[inline(always)]
+fn as_bitmap_with_short_counts(mut list: &[u8]) -> Option<(&[[u8; 8]], &[u8])> {
+    let head = varint::take(&mut list).filter(|head| head % 2 == 1)?;
+    let (ids, counts) = list.split_at_checked(head / 2)?;
+    counts.is_ascii().then_some((ids.as_chunks().0, counts))
+}
+
 #[inline(always)]
 fn take_count(counts: &mut &[u8], has_counts: bool) -> Option<usize> {
     if has_counts { varint::take(counts) } else { Some(1) }
@@ -110,5 +162,37 @@ impl Posting<'_> {
             position = position.saturating_add(distance);
             Some(position)
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use flotilla_types::Rng;
+
+    #[test]
+    fn frequencies_agree_with_the_postings_in_each_form_of_a_list() {
+        let mut rng = Rng::new(1);
+        for round in 0..600 {
+            let len = 1 + rng.below(400) as usize;
+            let count_max = [1, 127, 300][round % 3];
+            let mut some_ids = || {
+                let divisor = 1 << rng.below(6);
+                Bitmap::of(len, (0..len).filter(|_| rng.below(divisor) == 0))
+            };
+            let (own, wanted) = (some_ids(), some_ids());
+            let posting_of =
+                |id| Posting { id, count: 1 + rng.below(count_max) as usize, positions: &[] };
+            let postings = Vec::from_iter(own.ids().map(posting_of));
+            let mut list = Vec::new();
+            encode(&postings, len, &mut list);
+
+            let mut frequencies = vec![0.0; wanted.count() + 1];
+            add_frequencies(&list, 0.5, &wanted.places(), &mut frequencies).unwrap();
+            for (id, frequency) in wanted.ids().zip(frequencies) {
+                let count = postings.iter().find(|one| one.id == id).map_or(0, |one| one.count);
+                assert_eq!(frequency, 0.5 * count as f64, "round {round}, id {id}");
+            }
+        }
     }
 }

@@ -100,21 +100,24 @@ impl Collector<'_, '_> {
             best.truncate(capacity);
             score
         };
-        let mut scores = self.scores(segment, ids)?.into_iter();
-        ids.try_for_each_in(0..segment.matcher.reader.segment().len(), |id| {
-            let score = scores.next()?;
+        // Places have the order of the ids.
+        for (place, score) in self.scores(segment, ids)?.into_iter().enumerate() {
             if score >= lowest {
-                best.push((score, id));
+                best.push((score, place));
                 if best.len() == 2 * capacity {
                     lowest = trim(&mut best).next_up();
                 }
             }
-            Some(())
-        });
+        }
         if best.len() > capacity {
             trim(&mut best);
         }
-        let candidate = |(score, id)| Candidate { id, score: Some(score), sort_bytes: None };
+        let places = ids.places();
+        let candidate = |(score, place)| Candidate {
+            id: places.id_at(place),
+            score: Some(score),
+            sort_bytes: None,
+        };
         Ok(best.into_iter().map(candidate).collect())
     }
 

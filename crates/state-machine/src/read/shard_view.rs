@@ -31,6 +31,7 @@ pub struct ShardView {
     has_foreign_rows: bool,
     /// `None` before the first migration of the shard.
     owned: Option<Slots>,
+    uses_cache: bool,
 }
 
 impl<S: StateStore> Applier<S> {
@@ -58,6 +59,7 @@ impl<S: StateStore> Applier<S> {
             has_foreign_rows: state.ownership.phase != Phase::Idle
                 || state.ownership.slots.is_some_and(|own| own != slots),
             owned: state.ownership.slots,
+            uses_cache: false,
         })))
     }
 }
@@ -79,6 +81,7 @@ impl ShardView {
             indexes: read_indexes(&*view, row_prefix)?,
             has_foreign_rows: false,
             owned: state.ownership.slots,
+            uses_cache: false,
             view: SharedView(view),
         })
     }
@@ -96,6 +99,12 @@ impl ShardView {
     #[must_use]
     pub fn with_all_keys(self) -> ShardView {
         ShardView { slots: Slots::ALL, clock: Timestamp(0), ..self }
+    }
+
+    /// For searches, which read the same rows again. The indexer would only displace them.
+    #[must_use]
+    pub fn with_cache(self) -> ShardView {
+        ShardView { uses_cache: true, ..self }
     }
 
     /// Only for a planted bug.
@@ -120,8 +129,14 @@ impl ShardView {
 
     pub fn index_row(&self, number: u32, name: &[u8]) -> Result<Option<Bytes>, StoreError> {
         let key = self.index_key(number, name);
-        let verify = |row| layout::verify_shared(&key[GENERATION_PREFIX_BYTES..], row);
-        self.view.0.get(&key)?.map(verify).transpose()
+        let relative_key = &key[GENERATION_PREFIX_BYTES..];
+        if !self.uses_cache {
+            let verify = |row| layout::verify_shared(relative_key, row);
+            return self.view.0.get(&key)?.map(verify).transpose();
+        }
+        let row =
+            self.view.0.get_often(&key, &|row| layout::verify(relative_key, row).map(drop))?;
+        Ok(row.map(layout::without_checksum))
     }
 
     /// Visits the names and values of the rows of an index, in order.
@@ -161,7 +176,14 @@ impl ShardView {
             return Ok(None);
         }
         let row_key = self.row_prefix.key_row(key.space(), key.as_bytes());
-        let Some(row) = self.view.0.get(&row_key)? else { return Ok(None) };
+        let view = &self.view.0;
+        // `decode_head` verifies it.
+        let row = if self.uses_cache {
+            view.get_often(&row_key, &|_| Ok(()))
+        } else {
+            view.get(&row_key)
+        };
+        let Some(row) = row? else { return Ok(None) };
         let (head, inline) = decode_head(&row_key[GENERATION_PREFIX_BYTES..], row)?;
         Ok(Some(Row { key: key.clone(), head, inline }))
     }

@@ -255,10 +255,15 @@ pub fn verify<'a>(relative_key: &[u8], value: &'a [u8]) -> Result<&'a [u8], Stor
 }
 
 /// Like [`verify`], but the result shares the memory of `value`.
-pub fn verify_shared(relative_key: &[u8], mut value: Bytes) -> Result<Bytes, StoreError> {
+pub fn verify_shared(relative_key: &[u8], value: Bytes) -> Result<Bytes, StoreError> {
     verify(relative_key, &value)?;
+    Ok(without_checksum(value))
+}
+
+/// For a value that has passed [`verify`].
+pub fn without_checksum(mut value: Bytes) -> Bytes {
     value.advance(CHECKSUM_BYTES);
-    Ok(value)
+    value
 }
 
 /// Adds the checksum to a value.

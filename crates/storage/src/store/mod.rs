@@ -306,6 +306,12 @@ pub type RowVisitor<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>;
 pub type FallibleRowVisitor<'a> =
     &'a mut dyn FnMut(&[u8], &[u8]) -> Result<ControlFlow<()>, StoreError>;
 
+pub type RowCheck<'a> = &'a dyn Fn(&[u8]) -> Result<(), StoreError>;
+
+fn checked(row: Option<Bytes>, check: RowCheck<'_>) -> Result<Option<Bytes>, StoreError> {
+    row.map(|row| check(&row).map(|()| row)).transpose()
+}
+
 /// An immutable view of a store.
 pub trait StoreView: Send + Sync + 'static {
     /// From now on, only rows with this prefix are read. Views that live long then keep less memory
@@ -322,6 +328,12 @@ pub trait StoreView: Send + Sync + 'static {
     fn skip_damage(&mut self) {}
 
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError>;
+
+    /// Like [`StoreView::get`], for a row that later views may read too. A row from the cache skips
+    /// `check`: the checksum of its block was verified when it came from the disk.
+    fn get_often(&self, key: &[u8], check: RowCheck<'_>) -> Result<Option<Bytes>, StoreError> {
+        checked(self.get(key)?, check)
+    }
 
     /// Visits the rows from `from` (inclusive) to `to` (exclusive) in key order.
     fn scan(&self, from: &[u8], to: &[u8], visit: RowVisitor<'_>) -> Result<(), StoreError>;

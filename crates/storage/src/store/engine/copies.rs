@@ -61,7 +61,7 @@ impl Load {
         let engine = &*self.engine;
         let mut last_number = lock(&engine.last_number);
         let claim = lock(&engine.merges.claim);
-        let listed = match engine.make_place(&from, &to, &claim) {
+        engine.change_range(&from, &to, || match engine.make_place(&from, &to, &claim) {
             Ok(Some(mut change)) => {
                 change.added.extend(run);
                 engine.change(change)
@@ -83,9 +83,7 @@ impl Load {
                 engine.add_run(run.into_iter().map(renumber).collect::<Result<_, StoreError>>()?)
             }
             Err(error) => Err(error),
-        };
-        engine.forget_range(&from, &to);
-        listed
+        })
     }
 }
 
@@ -156,10 +154,8 @@ impl Engine {
         self.merges.is_drop_waiting.store(false, Relaxed);
         self.merges.dropped.notify_all();
         let removed = droppable(&self.tables(), prefix, &claim);
-        let dropped =
-            self.change(Change { removed, added: Vec::new(), run: None, keeps_rows: false });
-        self.forget_range(prefix, &prefix_end(prefix));
-        dropped
+        let change = Change { removed, added: Vec::new(), run: None, keeps_rows: false };
+        self.change_range(prefix, &prefix_end(prefix), || self.change(change))
     }
 }
 

@@ -157,6 +157,7 @@ impl Engine {
 
     /// Makes a change durable, and then shows it to readers.
     fn change(&self, change: Change) -> Result<(), StoreError> {
+        assert!(change.keeps_rows || self.rows.period().is_none(), "the cache knows of the change");
         self.pass_fault_point()?;
         let mut list = lock(&self.list);
         let old = self.tables();
@@ -191,11 +192,13 @@ impl Engine {
         Ok(())
     }
 
-    /// Must follow each change of the rows from `from` (inclusive) to `to` (exclusive) that is not
-    /// a write.
-    fn forget_range(&self, from: &[u8], to: &[u8]) {
-        self.rows.remove_range(from, to);
+    /// Runs a change of the rows from `from` (inclusive) to `to` (exclusive) that is not a write.
+    fn change_range<T>(&self, from: &[u8], to: &[u8], change: impl FnOnce() -> T) -> T {
+        let write = self.rows.begin_write();
+        let result = change();
+        write.end_for_range(from, to);
         self.lengths.clear();
+        result
     }
 
     fn delete_unused(&self) {
@@ -265,9 +268,10 @@ impl StateStore for EngineStore {
         let written = rows
             .inspect(|row| keys.add(&row.key))
             .inspect(|row| engine.lengths.note(row))
-            .try_for_each(|row| output.add_new(row))
-            .and_then(|()| engine.add_run(output.take()?));
-        engine.rows.remove(&keys);
+            .try_for_each(|row| output.add_new(row));
+        let write = engine.rows.begin_write();
+        let written = written.and_then(|()| engine.add_run(output.take()?));
+        write.end_for_keys(&keys);
         if written.is_err() {
             engine.lengths.clear();
         }
@@ -333,7 +337,8 @@ impl StateStore for EngineStore {
     }
 
     fn view(&self) -> Result<EngineView, StoreError> {
-        Ok(EngineView { tables: self.0.tables(), _engine: Arc::clone(&self.0) })
+        let period = self.0.rows.period();
+        Ok(EngineView { period, tables: self.0.tables(), engine: Arc::clone(&self.0) })
     }
 
     fn disk_bytes(&self) -> u64 {

@@ -7,7 +7,8 @@ use super::sizing::Totals;
 use super::table::{Run, Table};
 use super::{Engine, is_damage, store_error};
 use crate::store::layout::prefix_end;
-use crate::store::{RowVisitor, StoreError, StoreView, ViewBytes};
+use crate::store::row_cache::Period;
+use crate::store::{RowCheck, RowVisitor, StoreError, StoreView, ViewBytes, checked};
 use bytes::Bytes;
 use lsm_tree::merge::Merger;
 use lsm_tree::mvcc_stream::MvccStream;
@@ -40,7 +41,9 @@ pub(super) struct Change {
 /// A view of the store on disk. It keeps the files of its tables.
 pub struct EngineView {
     pub(super) tables: Arc<Tables>,
-    pub(super) _engine: Arc<Engine>,
+    pub(super) engine: Arc<Engine>,
+    /// It was taken before the tables.
+    pub(super) period: Option<Period>,
 }
 
 impl Tables {
@@ -217,6 +220,11 @@ impl StoreView for EngineView {
 
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         self.tables.get(key)
+    }
+
+    fn get_often(&self, key: &[u8], check: RowCheck<'_>) -> Result<Option<Bytes>, StoreError> {
+        let read = || checked(self.get(key)?, check);
+        self.period.map_or_else(read, |period| self.engine.rows.get_in(period, key, read))
     }
 
     fn scan(&self, from: &[u8], to: &[u8], visit: RowVisitor<'_>) -> Result<(), StoreError> {

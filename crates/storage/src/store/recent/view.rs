@@ -1,7 +1,7 @@
 //! Reads the rows in memory together with those of the engine.
 
 use crate::store::memtable::{Row, SortedRows};
-use crate::store::{RowVisitor, StoreError, StoreView, ViewBytes};
+use crate::store::{RowCheck, RowVisitor, StoreError, StoreView, ViewBytes, checked};
 use bytes::Bytes;
 use std::cmp::Ordering;
 use std::ops::ControlFlow;
@@ -17,6 +17,13 @@ pub struct RecentView<V> {
     pub(super) layers: [SortedRows; 2],
     pub(super) engine: V,
     pub(super) scanned_tombstones: Arc<AtomicUsize>,
+}
+
+impl<V> RecentView<V> {
+    /// The outer `None` means that the engine decides.
+    fn find_in_memory(&self, key: &[u8]) -> Option<Option<Bytes>> {
+        self.layers.iter().find_map(|layer| layer.get(key)).map(Row::shared_value)
+    }
 }
 
 impl<V: StoreView> StoreView for RecentView<V> {
@@ -37,9 +44,13 @@ impl<V: StoreView> StoreView for RecentView<V> {
     }
 
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        match self.layers.iter().find_map(|layer| layer.get(key)) {
-            Some(row) => Ok(row.shared_value()),
-            None => self.engine.get(key),
+        self.find_in_memory(key).map_or_else(|| self.engine.get(key), Ok)
+    }
+
+    fn get_often(&self, key: &[u8], check: RowCheck<'_>) -> Result<Option<Bytes>, StoreError> {
+        match self.find_in_memory(key) {
+            Some(row) => checked(row, check),
+            None => self.engine.get_often(key, check),
         }
     }
 

@@ -17,7 +17,7 @@ use crate::store::StoreView;
 use crate::store::layout::{GENERATION_PREFIX_BYTES, RowKind, TABLE_DATA};
 use flotilla_types::{ByteSize, Rng};
 use std::assert_matches;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::ControlFlow;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::mpsc;
@@ -104,6 +104,32 @@ fn get_does_not_wait_for_the_lock_of_the_engine() {
     let _syncing = lock(&store.0.list);
     assert_eq!(store.get(b"k").expect("no fault"), Some("v".into()));
     assert_eq!(store.view().and_then(|view| view.get(b"k")).expect("no fault"), Some("v".into()));
+}
+
+#[test]
+fn views_that_share_the_cache_keep_their_moment_beside_writes() {
+    let (_directory, store) = open(EngineOptions::default());
+    let put = |round: u8| write(&store, 0..4, Some(&[round]));
+    put(0);
+    std::thread::scope(|scope| {
+        let writer = scope.spawn(|| {
+            for round in 1..=100 {
+                put(round);
+                assert_eq!(store.get(b"000000").expect("no fault"), Some(vec![round].into()));
+                while store.compact().expect("no fault") {}
+            }
+        });
+        let mut views = VecDeque::new();
+        while !writer.is_finished() {
+            views.truncate(3);
+            views.push_front(store.view().expect("no fault"));
+            for (view, key) in views.iter().flat_map(|view| [(view, b"000000"), (view, b"000003")])
+            {
+                let own = view.get(key).expect("no fault");
+                assert_eq!(view.get_often(key, &|_| Ok(())).expect("no fault"), own);
+            }
+        }
+    });
 }
 
 #[test]

@@ -164,10 +164,8 @@ fn store_of_16_000_tables_with_a_backlog_takes_writes_deletes_and_a_copy() {
             model.insert(number, Some(level as u8));
         }
         let added = output.take().expect("there is space");
-        store
-            .0
-            .change(Change { removed: Vec::new(), added, run: Some(level), keeps_rows: false })
-            .expect("there is space");
+        let change = Change { removed: Vec::new(), added, run: Some(level), keeps_rows: false };
+        store.0.change_range(&[], &[u8::MAX], || store.0.change(change)).expect("there is space");
     }
     drop(store);
     let store = EngineStore::open(directory.path(), with_tables(4 << 10)).expect("a whole store");
