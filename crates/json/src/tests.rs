@@ -157,7 +157,7 @@ fn only_a_stored_path_has_a_doubtful_name_without_quotes() {
     let operands = [r"caf\u00e9", r"a\.b", "n-1", "n-0.5", "n-@.m", "n-$.m", "n--", "n^2", "o~"];
     let pasted = ["“n”", "n\u{a0}", "n\u{200b}"];
     let filters = operands.iter().chain(&pasted).map(|name| format!("$[?(@.{name} == 1)]"));
-    let others = [r"$.caf\u00e9", r"$..a\.b", r"a\b", "$[?(!(@ =~ 1))]"].map(str::to_owned);
+    let others = [r"$.caf\u00e9", r"$..a\.b", r"a\b", "$.o~", "$[?(!(@ =~ 1))]"].map(str::to_owned);
     for path in filters.chain(others) {
         assert_matches!(select(&path, "[1]"), Err(Error::PathSyntax { .. }), "{path}");
         assert!(Path::parse_stored(path.as_bytes()).is_ok(), "{path}");

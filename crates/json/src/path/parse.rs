@@ -100,7 +100,9 @@ impl<'a> Parser<'a> {
         if name.is_empty() {
             return Err(self.expected("a name"));
         }
-        let is_doubtful = name.contains('\\') || (is_in_filter && may_be_expression(name));
+        // In Redis, a final `~` asks for the names of the members.
+        let is_doubtful =
+            name.contains('\\') || name.ends_with('~') || (is_in_filter && may_be_expression(name));
         if is_doubtful && self.syntax == Syntax::Current {
             return Err(doubtful);
         }
