@@ -203,6 +203,17 @@ impl Recipient {
         latest
     }
 
+    /// For long reads. A client that has closed its side after a short wait may still read, but it
+    /// would not wait this long.
+    pub fn has_left(&self, now: Instant) -> bool {
+        let mut has_left = false;
+        self.for_each(&mut |client, _| {
+            has_left |=
+                client.state() >= ClientState::GaveUp && now >= client.waits_since() + TIMEOUT_MIN;
+        });
+        has_left
+    }
+
     /// Whether one of its clients must get nothing more from its request.
     pub fn must_end(&self) -> bool {
         let mut must_end = false;

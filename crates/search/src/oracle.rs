@@ -156,8 +156,7 @@ fn expect(search: &Search, keys: &[Visible]) -> Found {
     let mut statistics = Statistics::default();
     for (key, fields) in &accepted {
         if key.is_match || search.edition == Edition::Current {
-            let with_term =
-                terms.iter().map(|term| frequency(search, term, fields).is_some().into());
+            let with_term = terms.iter().map(|term| makes_common(search, term, fields).into());
             statistics.add(&Statistics::new(1, length(search, fields).into(), with_term.collect()));
         }
     }
@@ -230,6 +229,17 @@ fn texts(search: &Search, field: usize, fields: &Fields) -> Vec<Vec<String>> {
 fn length(search: &Search, fields: &Fields) -> u32 {
     let all = (0..search.schema.fields.len()).flat_map(|field| texts(search, field, fields));
     all.map(|words| words.len() as u32).sum()
+}
+
+/// Whether the document lowers the rarity of the term.
+fn makes_common(search: &Search, term: &Term, fields: &Fields) -> bool {
+    let (Form::Phrase(phrase), Edition::Current) = (&term.form, search.edition) else {
+        return frequency(search, term, fields).is_some();
+    };
+    term.fields.iter().any(|field| {
+        let words = texts(search, *field, fields).concat();
+        phrase.iter().all(|word| words.contains(word))
+    })
 }
 
 /// `None` if the document does not meet the condition.

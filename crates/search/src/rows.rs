@@ -26,6 +26,11 @@ pub struct Unreadable;
 pub trait Rows {
     fn get(&self, key: &Key) -> Result<Option<Stored>, Unreadable>;
 
+    /// Like [`Rows::get`], for a result. Later searches may return it too.
+    fn get_often(&self, key: &Key) -> Result<Option<Stored>, Unreadable> {
+        self.get(key)
+    }
+
     /// The first values of this type in the ranges, which are in order. It stops after passing
     /// `bytes_max` bytes of any rows.
     fn list(

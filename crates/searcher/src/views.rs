@@ -10,7 +10,7 @@ use flotilla_gateway::{
     Admission, Gateway, PendingResult, QueuePermit, TypedRequest, on_behalf_of, requests,
     timeout_at,
 };
-use flotilla_protocol::recipient::{ClientState, Recipient, TIMEOUT_MIN};
+use flotilla_protocol::recipient::Recipient;
 use flotilla_protocol::request::{Failure, FailureReason};
 use flotilla_protocol::search::{HoldId, Scope, SearchRead, SearchReply, ViewId};
 use flotilla_search::limits::{FETCHED_HASH_COPIES, HASH_BYTES_MAX};
@@ -85,16 +85,8 @@ pub(crate) struct View {
 }
 
 impl Request<'_> {
-    /// A client that has closed its side after a short wait may still read, so the node runs its
-    /// requests. But it would not wait for a long search.
     fn check_client(&self, now: Instant) -> Result<(), Failure> {
-        let mut has_left = false;
-        if let Some(recipient) = self.client {
-            recipient.for_each(&mut |client, _| {
-                has_left |= client.state() >= ClientState::GaveUp
-                    && now >= client.waits_since() + TIMEOUT_MIN;
-            });
-        }
+        let has_left = self.client.is_some_and(|client| client.has_left(now));
         if has_left { Err(Failure::client_left()) } else { Ok(()) }
     }
 }

@@ -94,6 +94,8 @@ fn search_finds_the_keys_of_all_shards_through_any_node_and_after_kills() {
     redis.run("FT.DROPINDEX docs DD");
     assert_eq!(ask(&mut redis, "KEYS *"), "doc:bad doc:string other");
     assert!(ask(&mut redis, search).contains("no such index"));
+    // Redis OM for Node.js compares the whole text.
+    assert_eq!(ask(&mut redis, "FT.DROPINDEX docs"), "Unknown Index name");
 }
 
 #[test]

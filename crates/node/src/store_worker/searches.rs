@@ -63,6 +63,11 @@ impl Rows for ViewRows {
         self.keep_cause(self.view.get(key))
     }
 
+    fn get_often(&self, key: &Key) -> Result<Option<Stored>, Unreadable> {
+        self.count(1);
+        self.keep_cause(self.view.get_often(key))
+    }
+
     fn list(
         &self,
         ranges: &[KeyRange],
@@ -143,7 +148,7 @@ impl SearchJob {
 
 pub(super) fn run(job: SearchJob, events: &mut Vec<Event>) -> Result<Reply, StoreError> {
     let SearchJob { view, task, changes, tuning, .. } = job;
-    let rows = ViewRows::new(view.with_cache(), tuning);
+    let rows = ViewRows::new(view.with_cached_index_rows(), tuning);
     let answer = match Task::decode(task) {
         Ok(task) => rows.explain(task.run(&rows, changes))?,
         Err(error) => Answer::Refused(format!("the step of a search is invalid: {error}")),

@@ -7,6 +7,7 @@ use crate::config::IndexTuning;
 use bytes::Bytes;
 use flotilla_protocol::call::{CallJob, Question};
 use flotilla_protocol::message::PeerMessage;
+use flotilla_protocol::recipient::Recipient;
 use flotilla_protocol::request::{LinkSecurity, Reply};
 use flotilla_protocol::transaction::ShardRead;
 use flotilla_search::{Changes, Work, Write};
@@ -75,6 +76,7 @@ pub struct SearchJob {
     pub to: ReplyTo,
     /// Nobody waits for it after this time.
     pub expires: Instant,
+    pub client: Option<Recipient>,
     /// Databases take turns on the threads.
     pub database: Space,
     pub view: ShardView,
@@ -117,8 +119,12 @@ impl SearchJob {
         tuning: IndexTuning,
     ) -> Box<SearchJob> {
         let Waiter { to, expires, .. } = *waiter;
-        let (view, task) = (view.clone(), task.clone());
-        Box::new(SearchJob { to, expires, database, view, task, changes, tuning })
+        let (client, view, task) = (waiter.recipient.clone(), view.clone(), task.clone());
+        Box::new(SearchJob { to, expires, client, database, view, task, changes, tuning })
+    }
+
+    pub fn is_awaited(&self, now: Instant) -> bool {
+        now < self.expires && !self.client.as_ref().is_some_and(|client| client.has_left(now))
     }
 
     /// Its memory while it waits for a thread.

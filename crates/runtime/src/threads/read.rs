@@ -190,7 +190,7 @@ impl<S: StateStore> Readers<S> {
                     return;
                 }
                 if let RangeJob::Search(step) = &job
-                    && shared.clock.instant() >= step.expires
+                    && !step.is_awaited(shared.clock.instant())
                 {
                     shared.pools.expired_reads.fetch_add(1, Relaxed);
                     return mailbox.post(Report::Event(step.refusal()));

@@ -13,6 +13,7 @@ use flotilla_node::turn::effect::{IndexJob, IndexWork, RangeJob, SearchJob};
 use flotilla_node::{
     Event, MemoryBudget, ReadJob, ReplyId, ReplyTo, StoreEvent, StoreJob, StoreWorker,
 };
+use flotilla_protocol::recipient::{ClientState, Presence, Recipient};
 use flotilla_protocol::request::{Failure, FailureReason, Formats, Reply};
 use flotilla_state_machine::{GroupApply, MutationBatch, ReplicaState, ShardView};
 use flotilla_storage::store::layout::RowPrefix;
@@ -192,6 +193,14 @@ impl Setup {
 
 /// The only thread for searches waits at the gate, and these steps behind it.
 fn queue_steps(setup: &Setup, databases: impl Iterator<Item = Option<u8>>) -> Gate {
+    queue_steps_of(None, setup, databases)
+}
+
+fn queue_steps_of(
+    client: Option<&Recipient>,
+    setup: &Setup,
+    databases: impl Iterator<Item = Option<u8>>,
+) -> Gate {
     let gate = Gate::closed();
     let first = gate.clone();
     setup.readers.pools().searches.push(Lane::Store, move |_| first.pass());
@@ -209,7 +218,9 @@ fn queue_steps(setup: &Setup, databases: impl Iterator<Item = Option<u8>>) -> Ga
         let (expires, task) = (setup.get(0).expires, Bytes::new());
         #[expect(clippy::default_trait_access, reason = "this crate does not know the type")]
         let changes = Default::default();
-        RangeJob::Search(Box::new(SearchJob { to, expires, database, view, task, changes, tuning }))
+        let client = client.cloned();
+        let job = SearchJob { to, expires, client, database, view, task, changes, tuning };
+        RangeJob::Search(Box::new(job))
     };
     setup.readers.run_scans((0..).zip(databases).map(job).collect());
     gate
@@ -238,6 +249,19 @@ fn searches_of_one_database_keep_neither_the_indexer_nor_another_database_waitin
     let ended = ended_steps(&setup);
     assert!(ended[..3].contains(&300) && ended[..3].contains(&301), "{ended:?}");
     assert_eq!(ended.len(), 96 + 2, "the others have found no memory");
+}
+
+#[test]
+fn step_does_not_run_after_its_client_has_given_up() {
+    let setup = Setup::new(1..2, 10);
+    let presence = Arc::new(Presence::default());
+    let client = Recipient::Client(Arc::clone(&presence));
+    let gate = queue_steps_of(Some(&client), &setup, [Some(0), None].into_iter());
+    presence.advance_to(ClientState::GaveUp);
+    wait_until(|| client.has_left(setup.context.clock.instant()));
+    gate.open();
+    setup.readers.pools().searches.finish();
+    assert_eq!(ended_steps(&setup), [1]);
 }
 
 #[test]

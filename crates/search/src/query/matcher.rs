@@ -9,7 +9,7 @@ use crate::place::Place;
 use crate::score::{presence, product};
 use crate::segment::{Bitmap, Reader, Terms, postings};
 use crate::stop::{Stop, Valid};
-use crate::{Number, Search, Statistics};
+use crate::{Edition, Number, Search, Statistics};
 use std::cell::{self, RefCell};
 use std::collections::BTreeMap;
 use std::iter::zip;
@@ -51,6 +51,8 @@ pub(crate) struct Matcher<'a> {
 struct Lists {
     bytes: Vec<u8>,
     ends: Vec<(usize, f64)>,
+    /// Only for a phrase: the ids that it has examined.
+    examined: Option<Bitmap>,
 }
 
 /// How `VECTOR_RANGE` is decided.
@@ -128,8 +130,21 @@ impl<'a> Matcher<'a> {
         Ok(Statistics::new(count as u64, words, documents_with_term))
     }
 
-    /// It keeps the visible ids of the term, because the query needs them next.
+    /// The entries that decide the rarity of a term. For a phrase, those are the ones with all its
+    /// words, so that a narrow search need not compare the positions in the whole index.
     fn count_with_term(&self, term: usize, within: &Bitmap) -> Result<usize, Stop> {
+        let search = self.plan.search;
+        if let (Form::Phrase(words), Edition::Current) =
+            (&search.query.terms[term].form, search.edition)
+        {
+            let mut ids = within.cleared();
+            self.for_each_term(term, |terms, _| {
+                ids.add(&phrase::candidates(&self.reader, words, field_of(terms)?, within)?);
+                Ok(())
+            })?;
+            return Ok(ids.count());
+        }
+        // The query needs the same ids next.
         let ids = self.with_term(term, within)?;
         let count = ids.count();
         if *within == self.visible && self.plan.reserve(self.len() / 8) {
@@ -292,7 +307,9 @@ impl<'a> Matcher<'a> {
         within: &Bitmap,
         visit: &mut dyn FnMut(&[u8], f64) -> Option<()>,
     ) -> Result<(), Stop> {
-        if let Some(Lists { bytes, ends }) = self.kept.borrow().get(&term) {
+        if let Some(Lists { bytes, ends, examined }) = self.kept.borrow().get(&term)
+            && examined.as_ref().is_none_or(|examined| examined.has_all(within))
+        {
             self.reader.meter().spend(bytes.len());
             let mut start = 0;
             for (end, weight) in ends {
@@ -303,11 +320,13 @@ impl<'a> Matcher<'a> {
         }
         let form = &self.plan.search.query.terms[term].form;
         let is_scored = !matches!(form, Form::Range(..) | Form::Circle { .. } | Form::Missing);
-        let mut kept = (is_scored && self.plan.reserve(size_of::<Lists>())).then(Lists::default);
-        let within = if kept.is_some() { &self.visible } else { within };
+        let examined = matches!(form, Form::Phrase(_)).then(|| within.clone());
+        let bytes = size_of::<Lists>() + examined.as_ref().map_or(0, |_| self.len() / 8);
+        let is_kept = is_scored && self.plan.reserve(bytes);
+        let mut kept = is_kept.then(|| Lists { examined, ..Lists::default() });
         let mut visit_and_keep = |list: &[u8], weight| {
             kept.take_if(|_| !self.plan.reserve(list.len() + size_of::<(usize, f64)>()));
-            if let Some(Lists { bytes, ends }) = &mut kept {
+            if let Some(Lists { bytes, ends, .. }) = &mut kept {
                 bytes.extend_from_slice(list);
                 ends.push((bytes.len(), weight));
             }
@@ -315,8 +334,7 @@ impl<'a> Matcher<'a> {
         };
         self.for_each_term(term, |terms, weight| match form {
             Form::Phrase(words) if words.len() > 1 => {
-                let field = terms.term().and_then(TextTerm::of).valid()?.field;
-                let list = phrase::list_of(&self.reader, words, field, within)?;
+                let list = phrase::list_of(&self.reader, words, field_of(terms)?, within)?;
                 list.map_or(Ok(()), |list| visit_and_keep(&list, weight))
             }
             _ => terms.with_list(|list| visit_and_keep(list, weight))?,
@@ -352,6 +370,11 @@ impl<'a> Matcher<'a> {
         }
         Ok(())
     }
+}
+
+/// That of the present term, which must be a word.
+fn field_of(terms: &Terms) -> Result<usize, Stop> {
+    Ok(terms.term().and_then(TextTerm::of).valid()?.field)
 }
 
 /// Adds the score of one term to each sum, and resets its frequencies. Wider instructions give the

@@ -5,6 +5,29 @@ use crate::segment::postings::{self, Posting};
 use crate::segment::{Bitmap, Reader, Terms};
 use crate::stop::{Stop, Valid};
 
+/// Those of `within` that have all the words in this field, in any order.
+pub(super) fn candidates(
+    reader: &Reader,
+    words: &[String],
+    field: usize,
+    within: &Bitmap,
+) -> Result<Bitmap, Stop> {
+    let len = reader.segment().len();
+    let mut terms = reader.terms()?;
+    let mut candidates = within.clone();
+    for word in words {
+        let mut ids = Bitmap::none(len);
+        if find(word, field, &mut terms)? {
+            terms.with_list(|list| postings::add_ids(list, len, &mut ids))?.valid()?;
+        }
+        candidates.keep(&ids);
+        if candidates.is_empty() {
+            break;
+        }
+    }
+    Ok(candidates)
+}
+
 /// The list of the phrase in one field, as if it were a term. `None` if no entry has it.
 pub(super) fn list_of(
     reader: &Reader,
@@ -12,32 +35,17 @@ pub(super) fn list_of(
     field: usize,
     within: &Bitmap,
 ) -> Result<Option<Vec<u8>>, Stop> {
+    let candidates = candidates(reader, words, field, within)?;
+    if candidates.is_empty() {
+        return Ok(None);
+    }
     let len = reader.segment().len();
     let mut terms = reader.terms()?;
-    let mut term = Vec::new();
-    let mut find = |word: &String, terms: &mut Terms| {
-        TextTerm { text: word.as_bytes(), role: Role::Word, field }.write(&mut term);
-        terms.rewind();
-        terms.seek(&term)?;
-        Ok::<_, Stop>(terms.term() == Some(&term))
-    };
-
-    let mut candidates = within.clone();
-    for word in words {
-        let mut ids = Bitmap::none(len);
-        if find(word, &mut terms)? {
-            terms.with_list(|list| postings::add_ids(list, len, &mut ids))?.valid()?;
-        }
-        candidates.keep(&ids);
-        if candidates.is_empty() {
-            return Ok(None);
-        }
-    }
 
     // Ids and positions at which all words so far begin, in order.
     let mut starts: Vec<(u32, u32)> = Vec::new();
     for (word, offset) in words.iter().zip(0..) {
-        find(word, &mut terms)?;
+        find(word, field, &mut terms)?;
         let [list, positions] = terms.list_and_positions()?;
         let mut earlier = std::mem::take(&mut starts).into_iter().peekable();
         let add = |posting: Posting| {
@@ -65,4 +73,13 @@ pub(super) fn list_of(
     let mut list = Vec::new();
     postings::encode(&found, len, &mut list);
     Ok(Some(list))
+}
+
+/// Moves to the term of the word, if there is one.
+fn find(word: &str, field: usize, terms: &mut Terms) -> Result<bool, Stop> {
+    let mut term = Vec::new();
+    TextTerm { text: word.as_bytes(), role: Role::Word, field }.write(&mut term);
+    terms.rewind();
+    terms.seek(&term)?;
+    Ok(terms.term() == Some(&term))
 }

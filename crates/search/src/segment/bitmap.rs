@@ -113,6 +113,10 @@ impl Bitmap {
         self.words.iter().all(|word| *word == 0)
     }
 
+    pub(crate) fn has_all(&self, other: &Bitmap) -> bool {
+        self.words.iter().zip(&other.words).all(|(own, other)| other & !own == 0)
+    }
+
     pub(crate) fn add(&mut self, other: &Bitmap) {
         self.combine(other, |own, other| own | other);
     }

@@ -87,6 +87,7 @@ pub(crate) fn add_frequencies(
             },
         );
     };
+    (words.len() == places.segment_len().div_ceil(64)).then_some(())?;
     // Each count has a known position, so the other ids cost nothing.
     let mut first_count = 0;
     for (own, (wanted, first_place)) in words.iter().zip(places.words()) {

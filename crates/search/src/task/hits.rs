@@ -6,6 +6,7 @@ use super::opened::Opened;
 use crate::entry::{Cell, Column};
 use crate::fields::Fields;
 use crate::meter::ROW_COST;
+use crate::query::Matcher;
 use crate::ranking::Order;
 use crate::request::Property;
 use crate::segment::Bitmap;
@@ -152,12 +153,8 @@ impl Collector<'_, '_> {
             best.borrow_mut().offer(id, bytes.map(|bytes| &bytes[..bytes.len().min(bytes_max)]));
             Ok(ControlFlow::Continue(()))
         };
-        // The cell of a place lacks its text, by which it is sorted.
-        let is_place = run.search.schema.fields[field].kind == Kind::Geo;
-        let stored_column = matcher.shape.position_of(Column::Field(field)).filter(|_| !is_place);
         let mut stopped_at = None;
-        if let Some(column) = matcher.shape.position_of(Column::SortValue(field)).or(stored_column)
-        {
+        if let Some(column) = self.sort_column(matcher, field) {
             let visit_cell = |id, cell: &[u8]| visit(id, Cell::decode(cell).valid()?);
             let needless = || best.borrow().needless_cells();
             stopped_at =
@@ -177,6 +174,24 @@ impl Collector<'_, '_> {
         let mut best = best.into_inner();
         best.trim();
         Ok(best.candidates)
+    }
+
+    /// `None` if only the documents have the values.
+    fn sort_column(&self, matcher: &Matcher, field: usize) -> Option<usize> {
+        // The cell of a place lacks its text, by which it is sorted.
+        let is_place = self.run.search.schema.fields[field].kind == Kind::Geo;
+        let stored_column = matcher.shape.position_of(Column::Field(field)).filter(|_| !is_place);
+        matcher.shape.position_of(Column::SortValue(field)).or(stored_column)
+    }
+
+    pub(super) fn needs_document_to_sort(
+        &self,
+        matcher: &Matcher,
+        id: usize,
+    ) -> Result<bool, Stop> {
+        let Some(Property::Field(field)) = self.run.search.sort_by else { return Ok(false) };
+        let Some(column) = self.sort_column(matcher, field) else { return Ok(true) };
+        Ok(matches!(Cell::decode(&matcher.reader.cell(column, id)?).valid()?, Cell::TooLong))
     }
 
     fn best(&mut self, bytes_max: usize) -> Best {

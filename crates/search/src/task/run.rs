@@ -107,7 +107,9 @@ impl<'a> Run<'a> {
         let mut contents = Vec::new();
         let mut bytes = 0;
         for key in keys {
-            let stored = self.find(key)?.ok_or(Stop::Conflict)?;
+            let stored = self.rows.get_often(key)?.filter(|own| self.is_indexed(own.head.tag));
+            let stored = stored.ok_or(Stop::Conflict)?;
+            self.meter.spend(ROW_COST);
             if bytes + value_bytes(&stored) > bytes_max {
                 break;
             }

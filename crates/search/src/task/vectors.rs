@@ -3,11 +3,9 @@
 
 use super::collector::{Collector, Goal, Portion, Resume};
 use super::opened::Opened;
-use crate::Kind;
 use crate::entry::{Column, key_of_vector_row, vector_row};
 use crate::index::IndexRows;
 use crate::query::{Distances, Matcher};
-use crate::request::Property;
 use crate::segment::Bitmap;
 use crate::stop::{Stop, Valid};
 use std::ops::{ControlFlow, Range};
@@ -89,15 +87,9 @@ impl Collector<'_, '_> {
         gauge: Gauge,
     ) -> Result<Portion, Stop> {
         let (search, meter) = (self.run.search, self.run.meter);
-        let ids_max = match (gauge.radius, search.sort_by) {
-            // Each may need its document, and the step cannot end before the last one.
-            (_, Some(Property::Field(field)))
-                if search.schema.fields[field].kind != Kind::Numeric =>
-            {
-                1
-            }
-            (None, _) => self.ranking.capacity().max(NEAR_IDS_MIN),
-            (Some(_), _) => usize::MAX,
+        let ids_max = match gauge.radius {
+            None => self.ranking.capacity().max(NEAR_IDS_MIN),
+            Some(_) => usize::MAX,
         };
         let ids_max = ids_max.min(self.portion_max());
         let mut distances = Distances::new();
@@ -119,6 +111,10 @@ impl Collector<'_, '_> {
                 };
                 if self.is_within_horizon(&own, key) {
                     distances.insert(id, own);
+                    // The step cannot end within this portion, so it may read only one document.
+                    if self.needs_document_to_sort(matcher, id)? {
+                        return Ok(true);
+                    }
                 }
             }
             Ok(meter.is_spent() || distances.len() >= ids_max)

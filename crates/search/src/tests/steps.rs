@@ -246,6 +246,27 @@ fn costly_filter_leaves_its_step_time_for_vectors_and_documents() {
 }
 
 #[test]
+fn vector_range_reads_few_documents_in_a_step_and_none_for_short_cells() {
+    let numbers = "1,".repeat(40);
+    let document =
+        format!(r#"{{"n":[{numbers}1],"t":"x","v":[1],"pad":"{}"}}"#, "x".repeat(50_000));
+    let schema = "SCHEMA $.n[*] AS n NUMERIC $.t AS t TAG \
+                  $.v AS v VECTOR FLAT 6 TYPE FLOAT32 DIM 1 DISTANCE_METRIC L2";
+    let index = Index::of_documents(schema, &vec![document; 100]);
+    let shard = index.with_index(&index.shards[0], Scale(0));
+    let matches_by = |field| {
+        let search = format!(
+            "'@v:[VECTOR_RANGE 9 $v]' PARAMS 2 v {} NOCONTENT SORTBY {field}",
+            blob(&[0.0])
+        );
+        Vec::from_iter(steps_of(&index, &shard, &search).iter().map(|step| step.matches))
+    };
+    let steps = matches_by("n");
+    assert!(steps.iter().sum::<u64>() == 100 && steps.iter().all(|step| *step < 30), "{steps:?}");
+    assert_eq!(matches_by("t"), [100]);
+}
+
+#[test]
 fn rows_of_many_vectors_with_long_keys_count_for_a_step() {
     let vector = |n| format!(" v AS v{n} VECTOR FLAT 6 TYPE FLOAT32 DIM 1 DISTANCE_METRIC L2");
     let definition = format!("SCHEMA{}", String::from_iter((0..32).map(vector)));

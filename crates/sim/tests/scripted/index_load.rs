@@ -446,6 +446,7 @@ fn invalid_row_is_found_by_a_check_and_a_search_has_its_index_built_again() {
         pages: BTreeMap::new(),
     };
     let job = SearchJob {
+        client: None,
         to: ReplyTo::Local(ReplyId(0)),
         expires: Instant::ZERO,
         database: Space::DEFAULT,

@@ -31,7 +31,7 @@ pub struct ShardView {
     has_foreign_rows: bool,
     /// `None` before the first migration of the shard.
     owned: Option<Slots>,
-    uses_cache: bool,
+    caches_index_rows: bool,
 }
 
 impl<S: StateStore> Applier<S> {
@@ -59,7 +59,7 @@ impl<S: StateStore> Applier<S> {
             has_foreign_rows: state.ownership.phase != Phase::Idle
                 || state.ownership.slots.is_some_and(|own| own != slots),
             owned: state.ownership.slots,
-            uses_cache: false,
+            caches_index_rows: false,
         })))
     }
 }
@@ -81,7 +81,7 @@ impl ShardView {
             indexes: read_indexes(&*view, row_prefix)?,
             has_foreign_rows: false,
             owned: state.ownership.slots,
-            uses_cache: false,
+            caches_index_rows: false,
             view: SharedView(view),
         })
     }
@@ -103,8 +103,8 @@ impl ShardView {
 
     /// For searches, which read the same rows again. The indexer would only displace them.
     #[must_use]
-    pub fn with_cache(self) -> ShardView {
-        ShardView { uses_cache: true, ..self }
+    pub fn with_cached_index_rows(self) -> ShardView {
+        ShardView { caches_index_rows: true, ..self }
     }
 
     /// Only for a planted bug.
@@ -130,10 +130,11 @@ impl ShardView {
     pub fn index_row(&self, number: u32, name: &[u8]) -> Result<Option<Bytes>, StoreError> {
         let key = self.index_key(number, name);
         let relative_key = &key[GENERATION_PREFIX_BYTES..];
-        if !self.uses_cache {
+        if !self.caches_index_rows {
             let verify = |row| layout::verify_shared(relative_key, row);
             return self.view.0.get(&key)?.map(verify).transpose();
         }
+        // Nothing else puts the rows of an index into the cache, so each has passed this check.
         let row =
             self.view.0.get_often(&key, &|row| layout::verify(relative_key, row).map(drop))?;
         Ok(row.map(layout::without_checksum))
@@ -162,28 +163,32 @@ impl ShardView {
     }
 
     pub fn get(&self, key: &Key) -> Result<Option<Stored>, StoreError> {
-        self.key_row(key)?.map_or(Ok(None), |row| self.stored(&row))
+        self.key_row(key, |row| self.view.0.get(row))?.map_or(Ok(None), |row| self.stored(&row))
+    }
+
+    /// Like [`ShardView::get`], through the cache of rows.
+    pub fn get_often(&self, key: &Key) -> Result<Option<Stored>, StoreError> {
+        // `decode_head` verifies it.
+        let found = self.key_row(key, |row| self.view.0.get_often(row, &|_| Ok(())))?;
+        found.map_or(Ok(None), |row| self.stored(&row))
     }
 
     /// It reads no chunk of the value.
     pub fn version(&self, key: &Key) -> Result<Option<Version>, StoreError> {
-        let head = self.key_row(key)?.map(|row| row.head);
+        let head = self.key_row(key, |row| self.view.0.get(row))?.map(|row| row.head);
         Ok(head.filter(|head| !head.is_expired(self.clock)).map(|head| head.version))
     }
 
-    fn key_row(&self, key: &Key) -> Result<Option<Row>, StoreError> {
+    fn key_row(
+        &self,
+        key: &Key,
+        get: impl FnOnce(&[u8]) -> Result<Option<Bytes>, StoreError>,
+    ) -> Result<Option<Row>, StoreError> {
         if !self.slots.has_key(key) {
             return Ok(None);
         }
         let row_key = self.row_prefix.key_row(key.space(), key.as_bytes());
-        let view = &self.view.0;
-        // `decode_head` verifies it.
-        let row = if self.uses_cache {
-            view.get_often(&row_key, &|_| Ok(()))
-        } else {
-            view.get(&row_key)
-        };
-        let Some(row) = row? else { return Ok(None) };
+        let Some(row) = get(&row_key)? else { return Ok(None) };
         let (head, inline) = decode_head(&row_key[GENERATION_PREFIX_BYTES..], row)?;
         Ok(Some(Row { key: key.clone(), head, inline }))
     }

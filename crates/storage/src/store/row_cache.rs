@@ -140,10 +140,7 @@ impl RowCache {
             return Ok(found);
         }
         let found = read()?;
-        // A view may have dropped some of its tables, so it proves no absence to others.
-        if found.is_some() {
-            self.add(key, found.as_deref(), VIEW_VALUE_BYTES_MAX, period.0);
-        }
+        self.add(key, found.as_deref(), VIEW_VALUE_BYTES_MAX, period.0);
         Ok(found)
     }
 

@@ -338,7 +338,12 @@ impl StateStore for EngineStore {
 
     fn view(&self) -> Result<EngineView, StoreError> {
         let period = self.0.rows.period();
-        Ok(EngineView { period, tables: self.0.tables(), engine: Arc::clone(&self.0) })
+        Ok(EngineView {
+            period,
+            tables: self.0.tables(),
+            engine: Arc::clone(&self.0),
+            prefix: Vec::new(),
+        })
     }
 
     fn disk_bytes(&self) -> u64 {

@@ -44,6 +44,8 @@ pub struct EngineView {
     pub(super) engine: Arc<Engine>,
     /// It was taken before the tables.
     pub(super) period: Option<Period>,
+    /// It may lack the tables with other rows.
+    pub(super) prefix: Vec<u8>,
 }
 
 impl Tables {
@@ -200,6 +202,7 @@ pub(super) fn find_in(runs: &[Run], key: &[u8]) -> Result<Option<InternalValue>,
 
 impl StoreView for EngineView {
     fn keep_only(&mut self, prefix: &[u8]) {
+        self.prefix = prefix.to_vec();
         let end = prefix_end(prefix);
         let runs = self.tables.runs.iter().map(|run| overlapping(run, prefix, &end).to_vec());
         self.tables = Arc::new(Tables {
@@ -223,6 +226,7 @@ impl StoreView for EngineView {
     }
 
     fn get_often(&self, key: &[u8], check: RowCheck<'_>) -> Result<Option<Bytes>, StoreError> {
+        assert!(key.starts_with(&self.prefix), "an outdated row must not enter the cache");
         let read = || checked(self.get(key)?, check);
         self.period.map_or_else(read, |period| self.engine.rows.get_in(period, key, read))
     }
