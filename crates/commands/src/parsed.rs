@@ -53,6 +53,13 @@ pub enum SearchCommand {
 pub enum IndexAction {
     Create(Vec<Bytes>),
     Search(Vec<Bytes>),
+    Aggregate(Vec<Bytes>),
+    Hybrid(Vec<Bytes>),
+    /// With the name of a field.
+    TagValues(Bytes),
+    /// With the id of the cursor, and the words after it.
+    ReadCursor(u64, Vec<Bytes>),
+    DeleteCursor(u64),
     Info,
     Drop,
     DropWithDocuments,

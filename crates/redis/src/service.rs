@@ -4,6 +4,7 @@ use crate::batches::Batches;
 use crate::homes::Homes;
 use crate::pipeline::{Crowd, Quorums};
 use crate::script_cache::ScriptCache;
+use crate::search::Cursors;
 use crate::{Blocked, Node, Stats, Subscribers};
 use flotilla_commands::CallLimits;
 use flotilla_gateway::{Admission, PoolQueue, UnreadReplies};
@@ -42,6 +43,7 @@ pub struct Shared {
     pub(crate) scripts: ScriptCache,
     blocked: Blocked,
     pub(crate) homes: Homes,
+    pub(crate) cursors: Cursors,
 }
 
 pub struct Service {
@@ -66,6 +68,7 @@ impl Shared {
             scripts: ScriptCache::new(settings.script_cache_bytes),
             blocked: Blocked::default(),
             homes: Homes::default(),
+            cursors: Cursors::default(),
             settings,
         })
     }

@@ -50,6 +50,21 @@ impl<'a> Arguments<'a> {
         is_next
     }
 
+    /// The next word must be this keyword.
+    pub(crate) fn expect(&mut self, keyword: &str) -> Result<(), Error> {
+        if self.skip(keyword) {
+            return Ok(());
+        }
+        let found =
+            self.0.first().map_or("the end".to_owned(), |word| format!("`{}`", shown(word)));
+        Err(Error::new(format!("expected {keyword}, but found {found}")))
+    }
+
+    /// Skips `ASC` or `DESC`.
+    pub(crate) fn is_descending(&mut self) -> bool {
+        !self.skip("ASC") && self.skip("DESC")
+    }
+
     pub(crate) fn value(&mut self, option: &str) -> Result<&'a Bytes, Error> {
         self.next().ok_or_else(|| Error::new(format!("{option} lacks an argument")))
     }

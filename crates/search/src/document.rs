@@ -43,6 +43,22 @@ pub(crate) enum Found<'a> {
     Json(Vec<&'a Value>),
 }
 
+impl Found<'_> {
+    /// Its first value, as a reply has it.
+    pub(crate) fn shown(&self) -> Option<Bytes> {
+        match self {
+            Found::Nothing => None,
+            Found::Bytes(bytes) => Some((*bytes).clone()),
+            Found::Json(values) => match values[0] {
+                Value::Null => None,
+                Value::Bool(is_true) => Some(if *is_true { "1" } else { "0" }.into()),
+                Value::String(string) => Some(string.clone().into()),
+                value => Some(value.to_text().into()),
+            },
+        }
+    }
+}
+
 impl Location {
     pub(crate) fn parse(identifier: &Bytes, value_type: ValueType) -> Result<Location, Error> {
         Location::parse_with(Path::parse, identifier, value_type)
@@ -169,16 +185,7 @@ impl Document {
 
     /// The first value at this place, as a reply has it.
     pub(crate) fn shown_value(&self, location: &Location) -> Option<Bytes> {
-        match self.find(location) {
-            Found::Nothing => None,
-            Found::Bytes(bytes) => Some(bytes.clone()),
-            Found::Json(values) => match values[0] {
-                Value::Null => None,
-                Value::Bool(is_true) => Some(if *is_true { "1" } else { "0" }.into()),
-                Value::String(string) => Some(string.clone().into()),
-                value => Some(value.to_text().into()),
-            },
-        }
+        self.find(location).shown()
     }
 
     /// All names and values, as a reply has them.

@@ -14,10 +14,12 @@
 //! | `entry`, `segment` | what an index knows of a key; the rows of many entries |
 //! | `definition`, `index` | the row that defines an index; keeps its segments up to date |
 //! | `score`, `ranking`, `content` | BM25; sorting and paging; the values in a reply |
+//! | `aggregate` | the pipelines of `FT.AGGREGATE` and `FT.HYBRID` |
 //! | `rows`, `task` | what a shard's leader reads; the steps that it runs |
 //! | `meter`, `stop`, `scale` | the work of a step; why it ends early; smaller sizes for tests |
 //! | `oracle`, `testing` | the result of a search, by the plainest method; a shard in memory |
 
+pub mod aggregate;
 mod arguments;
 mod content;
 mod definition;
@@ -55,7 +57,7 @@ pub use hash::{LackingHash, WantedPage};
 pub use index::{Work, audit, next_updates};
 pub use number::Number;
 pub use ranking::{Hit, Horizon, Ranking, SortValue};
-pub use request::{Edition, Search};
+pub use request::{Edition, Search, Statement};
 pub use rows::{IndexVisitor, Listing, Rows, Unreadable};
 pub use scale::Scale;
 pub use schema::{Field, Kind, Schema};

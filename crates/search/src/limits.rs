@@ -35,3 +35,16 @@ pub const SEARCH_TERM_BYTES_MAX: usize = 48 << 20;
 pub const TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
 /// A view keeps old rows in memory and on disk for this long.
 pub const TIMEOUT_MAX: Duration = Duration::from_secs(60);
+
+/// `LOAD`, `APPLY`, `GROUPBY` and the like.
+pub const CLAUSES_MAX: usize = 256;
+/// The expressions and groups of one row: about 32 MB of values.
+pub const ROW_WORK_MAX: usize = 4_000_000;
+/// The client's node cannot pause that part of a pipeline.
+pub const TABLE_WORK_MAX: usize = 50_000_000;
+/// What a step gathers before it can end.
+pub const GATHERED_BYTES_MAX: usize = 32 << 20;
+pub const SPLIT_ITEMS_MAX: usize = 100_000;
+pub const TIME_FORMAT_BYTES_MAX: usize = 1_024;
+/// As in Redis.
+pub const CURSOR_IDLE_MAX: Duration = Duration::from_secs(300);

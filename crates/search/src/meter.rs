@@ -44,6 +44,11 @@ impl Meter {
         self.share.update(|share| share.saturating_add(work));
     }
 
+    /// Lets the step do this much from now on.
+    pub(crate) fn allow(&self, work: usize) {
+        self.share.update(|share| share.max(self.spent.get().saturating_add(work)));
+    }
+
     /// The step should end with its first chance.
     pub(crate) fn exhaust(&self) {
         self.spent.update(|spent| spent.max(self.share.get()));

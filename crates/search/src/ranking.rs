@@ -132,6 +132,11 @@ impl Ranking {
         self.hits.get(self.capacity().checked_sub(1)?)
     }
 
+    /// The distance of the horizon.
+    pub(crate) fn reach(&self) -> f64 {
+        self.horizon.as_ref().map_or(f64::INFINITY, |horizon| horizon.distance)
+    }
+
     /// Whether a match is within the horizon.
     pub(crate) fn may_add(&self, distance: f64, key: &[u8]) -> bool {
         let is_before = |last: &Horizon| (distance, key) < (last.distance, last.key.as_bytes());

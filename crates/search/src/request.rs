@@ -44,6 +44,13 @@ pub struct Search<'a> {
     page: Range<usize>,
 }
 
+/// A search with its words, which each leader parses again.
+#[derive(Debug)]
+pub struct Statement<'a> {
+    pub words: Vec<Bytes>,
+    pub search: Search<'a>,
+}
+
 /// A value that a name in an option stands for.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Property {
@@ -66,6 +73,12 @@ struct Options<'a> {
     shows_scores: bool,
     shows_sort_keys: bool,
     timeout: Option<Duration>,
+}
+
+impl<'a> Statement<'a> {
+    pub(crate) fn parse(schema: &'a Schema, words: Vec<Bytes>) -> Result<Statement<'a>, Error> {
+        Ok(Statement { search: Search::parse(schema, &words, Edition::Current)?, words })
+    }
 }
 
 impl<'a> Search<'a> {
@@ -99,7 +112,8 @@ impl<'a> Search<'a> {
         };
         // A word is kept with its stem, and each number of a vector with 64 bits.
         let memory_bytes = Arguments::new(words).memory_bytes(options.settings.parameter_bytes())
-            + 3 * query.expanded_bytes;
+            + 3 * query.expanded_bytes
+            + query.distances.iter().map(|distance| distance.memory_bytes()).sum::<usize>();
         Ok(Search {
             edition,
             memory_bytes,
@@ -130,6 +144,15 @@ impl<'a> Search<'a> {
 
     pub(crate) fn needs_scores(&self) -> bool {
         (self.shows_scores || self.order == Order::Score) && !self.page.is_empty()
+    }
+
+    pub(crate) fn needs_highest_score(&self) -> bool {
+        self.scorer == Scorer::Normalized
+    }
+
+    /// As the reply has it, unless that [needs the highest one](Search::needs_highest_score).
+    pub(crate) fn shown_score(&self, score: f64) -> f64 {
+        self.scorer.finish(score, 1.0)
     }
 
     pub fn ranking(&self) -> Ranking {
@@ -222,8 +245,8 @@ impl<'a> Options<'a> {
             }
             "SORTBY" => {
                 let name = arguments.value(option)?;
-                let is_descending = !arguments.skip("ASC") && arguments.skip("DESC");
-                let order = if is_descending { Order::Descending } else { Order::Ascending };
+                let order =
+                    if arguments.is_descending() { Order::Descending } else { Order::Ascending };
                 self.sort_by = Some((name, order));
             }
             "PARAMS" => self.settings.add_parameters(arguments.list(option)?)?,

@@ -6,10 +6,11 @@ use crate::arguments::{Arguments, invalid, is, keyword, parse_weight};
 use crate::document::Location;
 use crate::error::shown;
 use crate::limits::{DEFINITION_BYTES_MAX, FIELDS_MAX, PREFIXES_MAX};
-use crate::text::Stopwords;
+use crate::text::{Stopwords, for_each_word};
 use crate::{Error, VectorFormat};
 use bytes::Bytes;
 use flotilla_types::{KEY_BYTES_MAX, Key, KeyRange, Space, ValueType};
+use std::collections::BTreeSet;
 
 const KINDS: [&str; 6] = ["TAG", "NUMERIC", "TEXT", "GEO", "VECTOR", "GEOSHAPE"];
 
@@ -123,6 +124,27 @@ impl Schema {
             Stopwords::English => None,
             Stopwords::Own(words) => Some(words.iter()),
         }
+    }
+
+    /// The position of a field whose tags can be counted.
+    ///
+    /// # Errors
+    /// If the name has no such field.
+    pub fn tag_field(&self, name: &[u8]) -> Result<u16, Error> {
+        let is_tag = |field: &usize| matches!(self.fields[*field].kind, Kind::Tag { .. });
+        let field = self.position_of(name).filter(is_tag).filter(|at| self.fields[*at].is_indexed);
+        let field = field.and_then(|position| position.try_into().ok());
+        field.ok_or_else(|| Error::new(format!("`{}` is not an indexed TAG field", shown(name))))
+    }
+
+    /// The distinct words of a text, as an index has them.
+    pub fn words_of(&self, text: &[u8]) -> BTreeSet<String> {
+        let mut words = BTreeSet::new();
+        let Ok(()) = for_each_word::<!>(text, &self.stopwords, |word| {
+            words.insert(word.to_owned());
+            Ok(())
+        });
+        words
     }
 
     pub fn score_field(&self) -> Option<&Bytes> {

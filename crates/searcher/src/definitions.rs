@@ -9,8 +9,8 @@ use flotilla_gateway::requests::{self, Row};
 use flotilla_protocol::request::FailureReason;
 use flotilla_protocol::scan::{PageFill, ScanRequest};
 use flotilla_protocol::search::SearchRead;
-use flotilla_search::Definition;
 use flotilla_search::limits::NAME_BYTES_MAX;
+use flotilla_search::{Definition, Kind};
 use flotilla_types::index::IndexId;
 use flotilla_types::{
     Change, Condition, Key, KeyAccess, KeyRange, Match, Mutation, MutationResult, Rights, Space,
@@ -70,6 +70,13 @@ impl Searcher<'_> {
     }
 
     pub async fn create(&self, index: &Index) -> Result<(), Error> {
+        for field in &index.schema.fields {
+            if let Kind::Vector(format) = &field.kind
+                && format.precision.bytes() < 4
+            {
+                self.check_level(&format!("the vector type {}", format.precision.name()))?;
+            }
+        }
         let range = Definition::range_of(index.database);
         let count = KeyPages::new(&*self.node, range, TimeLimit::PerRequest(self.timeout)).count();
         let is_full = count.await? >= INDEXES_MAX;

@@ -10,8 +10,9 @@ use flotilla_protocol::recipient::Recipient;
 use flotilla_protocol::request::{Failure, FailureReason};
 use flotilla_protocol::search::HoldId;
 use flotilla_protocol::terms::Relief;
+use flotilla_search::aggregate::Gathered;
 use flotilla_search::{
-    Answer, Content, Edition, Hit, Output, Rejection, Scan, Scanned, Search, Statistics, Step,
+    Answer, Content, Edition, Hit, Output, Rejection, Scan, Scanned, Statement, Statistics, Step,
 };
 use flotilla_types::{Instant, Key, Operation, Timestamp};
 use futures_util::future::join_all;
@@ -35,11 +36,12 @@ const COUNT_ALL: [&str; 6] = ["*", "LIMIT", "0", "0", "TIMEOUT", "0"];
 /// Its limit is more than one step can find.
 const FIND_ALL: [&str; 6] = ["*", "LIMIT", "0", "1000000", "TIMEOUT", "0"];
 
-struct Evaluation<'a> {
+pub(crate) struct Evaluation<'a> {
     searcher: &'a Searcher<'a>,
     index: &'a Index,
-    words: &'a [Bytes],
-    search: &'a Search<'a>,
+    /// Their results belong to one moment.
+    statements: Vec<&'a Statement<'a>>,
+    timeout: Duration,
     deadline: Cell<Instant>,
     client: Option<Recipient>,
 }
@@ -51,6 +53,7 @@ pub enum Versions {
     Needless,
 }
 
+#[derive(Default)]
 pub struct Results {
     /// Over all pages.
     pub total: u64,
@@ -71,7 +74,7 @@ pub struct Counts {
 }
 
 /// The results that a try has collected.
-struct Memory {
+pub(crate) struct Memory {
     permit: RequestPermit,
     bytes_max: usize,
 }
@@ -92,38 +95,32 @@ impl Counts {
 }
 
 impl Searcher<'_> {
-    /// The documents that matched at one moment during this call. `search` comes from the words.
+    /// The documents that matched at one moment during this call.
     pub async fn search(
         &self,
         index: &Index,
-        words: &[Bytes],
-        search: &Search<'_>,
+        statement: &Statement<'_>,
         versions: Versions,
     ) -> Result<Results, Error> {
-        let evaluation = Evaluation::new(self, index, words, search);
-        let requested_at = self.node.agreed_time();
-        let attempt = async |needs_hold: bool| {
-            let hold = needs_hold.then(|| HoldId(self.random_number()));
-            let mut views = evaluation.open(hold).await?;
-            views.check().await?;
-            evaluation.collect(&views, requested_at, versions).await
+        let evaluation = Evaluation::new(self, index, vec![statement]);
+        let collect = async |views: &Views<'_>, time| {
+            evaluation.collect(views, statement, time, versions).await
         };
-        evaluation.repeat(attempt).await
+        evaluation.at_one_moment(collect).await
     }
 
     /// Sees each shard at its own moment, so it holds no writer.
     pub async fn count(&self, index: &Index) -> Result<Counts, Error> {
-        let words = COUNT_ALL.map(Bytes::from);
-        let search = self.parse(index, &words)?;
-        let evaluation = Evaluation::new(self, index, &words, &search);
+        let statement = self.parse(index, COUNT_ALL.map(Bytes::from).into())?;
+        let evaluation = Evaluation::new(self, index, vec![&statement]);
         let scan = || Scan { output: Output::Counts, ..Scan::default() };
         let attempt = async |_| {
             let counts = RefCell::new(Counts::default());
-            let add = async |scanned| {
+            let add = async |scanned, _| {
                 counts.borrow_mut().add(scanned);
                 Ok(())
             };
-            scan_all(&evaluation.open(None).await?, scan, add).await?;
+            scan_all(&evaluation.open(None).await?, &statement, scan, add).await?;
             Ok(counts.take())
         };
         evaluation.repeat(attempt).await
@@ -131,42 +128,63 @@ impl Searcher<'_> {
 
     /// It is not atomic, and continues for as long as it makes progress.
     pub async fn delete_documents(&self, index: &Index, relief: Relief) -> Result<(), Error> {
-        let words = FIND_ALL.map(Bytes::from);
-        let search = self.parse(index, &words)?;
+        let statement = self.parse(index, FIND_ALL.map(Bytes::from).into())?;
         let evaluation =
-            Evaluation { client: None, ..Evaluation::new(self, index, &words, &search) };
+            Evaluation { client: None, ..Evaluation::new(self, index, vec![&statement]) };
         let scan = || Scan { output: Output::Hits(Statistics::default()), ..Scan::default() };
-        let delete = async |scanned: Scanned| {
+        let delete = async |scanned: Scanned, _| {
             for hits in scanned.hits.chunks(KEYS_MAX) {
                 let delete = |hit: &Hit| Operation::Write(delete_if(hit.key.clone(), hit.version));
                 let deletes = requests::run(hits.iter().map(delete).collect());
                 let timeout = write_timeout(&*self.node, hits.iter().map(|hit| &hit.key));
                 self.submit(deletes.with_relief(relief), timeout)?.await?;
-                evaluation.deadline.set(self.node.now() + search.timeout);
+                evaluation.deadline.set(self.node.now() + evaluation.timeout);
             }
             Ok(())
         };
-        let attempt = async |_| scan_all(&evaluation.open(None).await?, scan, &delete).await;
+        let attempt =
+            async |_| scan_all(&evaluation.open(None).await?, &statement, scan, &delete).await;
         evaluation.repeat(attempt).await
+    }
+
+    pub(crate) fn memory(&self) -> Result<Memory, Failure> {
+        Ok(Memory { permit: self.admission.admit_bytes(0)?, bytes_max: self.result_bytes_max })
     }
 }
 
 impl<'a> Evaluation<'a> {
-    fn new(
+    /// The first statement has the time limit.
+    pub(crate) fn new(
         searcher: &'a Searcher<'a>,
         index: &'a Index,
-        words: &'a [Bytes],
-        search: &'a Search<'a>,
+        statements: Vec<&'a Statement<'a>>,
     ) -> Evaluation<'a> {
-        let deadline = Cell::new(searcher.node.now() + search.timeout);
+        let timeout = statements[0].search.timeout;
+        let deadline = Cell::new(searcher.node.now() + timeout);
         let client = searcher.node.replace_recipient(None);
         searcher.node.replace_recipient(client.clone());
-        Evaluation { searcher, index, words, search, deadline, client }
+        Evaluation { searcher, index, statements, timeout, deadline, client }
+    }
+
+    /// `work` gets views that were all true at one moment, and the time of the request. It may
+    /// have to begin again.
+    pub(crate) async fn at_one_moment<T>(
+        &self,
+        work: impl AsyncFn(&Views<'_>, Timestamp) -> Result<T, Setback>,
+    ) -> Result<T, Error> {
+        let requested_at = self.searcher.node.agreed_time();
+        let attempt = async |needs_hold: bool| {
+            let hold = needs_hold.then(|| HoldId(self.searcher.random_number()));
+            let mut views = self.open(hold).await?;
+            views.check().await?;
+            work(&views, requested_at).await
+        };
+        self.repeat(attempt).await
     }
 
     async fn open(&self, hold: Option<HoldId>) -> Result<Views<'_>, Setback> {
-        let Evaluation { index, words, search, client, .. } = self;
-        let request = Request { index, words, edition: search.edition, client: client.as_ref() };
+        let Evaluation { index, statements, client, .. } = self;
+        let request = Request { index, statements, client: client.as_ref() };
         Views::open(self.searcher, request, self.deadline.get(), hold).await
     }
 
@@ -188,7 +206,7 @@ impl<'a> Evaluation<'a> {
             let deadline = self.deadline.get();
             // The last moments of a search prove nothing, because its views and requests expire.
             let is_brief_end = node.now() + RETRY_PAUSE >= deadline
-                && deadline.saturating_since(began) <= self.search.timeout / 2;
+                && deadline.saturating_since(began) <= self.timeout / 2;
             let pause = match setback {
                 Setback::Final(reply) => return Err(reply),
                 Setback::Failed(failure) if !is_temporary(&failure) => {
@@ -221,7 +239,7 @@ impl<'a> Evaluation<'a> {
                 }
             };
             if node.now() + pause >= deadline {
-                let ms = self.search.timeout.as_millis();
+                let ms = self.timeout.as_millis();
                 let detail = format!("the search has reached its TIMEOUT of {ms} ms: {cause}");
                 let failure = Failure::not_applied(FailureReason::Timeout, detail);
                 return Err(Error::Failed(failure));
@@ -232,43 +250,55 @@ impl<'a> Evaluation<'a> {
         }
     }
 
-    async fn collect(
+    /// Those of all shards, if the scores need them.
+    pub(crate) async fn statistics(
         &self,
         views: &Views<'_>,
+        statement: &Statement<'_>,
+        time: Timestamp,
+    ) -> Result<Statistics, Setback> {
+        let statistics = RefCell::new(Statistics::default());
+        let add = async |scanned: Scanned, _| {
+            statistics.borrow_mut().add(&scanned.statistics);
+            Ok(())
+        };
+        if statement.search.needs_statistics() {
+            scan_all(views, statement, || Scan { requested_at: time, ..Scan::default() }, add)
+                .await?;
+        }
+        Ok(statistics.take())
+    }
+
+    pub(crate) async fn collect(
+        &self,
+        views: &Views<'_>,
+        statement: &Statement<'_>,
         time: Timestamp,
         versions: Versions,
     ) -> Result<Results, Setback> {
-        let count_terms = || Scan { requested_at: time, ..Scan::default() };
-        let statistics = RefCell::new(Statistics::default());
-        let is_current = self.search.edition == Edition::Current;
+        let is_current = statement.search.edition == Edition::Current;
         // The only shard counts and ranks in the same steps.
         let is_alone = is_current && views.iter().count() == 1;
-        if self.search.needs_statistics() && !is_alone {
-            let add = async |scanned: Scanned| {
-                statistics.borrow_mut().add(&scanned.statistics);
-                Ok(())
-            };
-            scan_all(views, count_terms, add).await?;
-        }
+        let statistics =
+            if is_alone { None } else { Some(self.statistics(views, statement, time).await?) };
 
-        let permit = self.searcher.admission.admit_bytes(0)?;
-        let memory = RefCell::new(Memory { permit, bytes_max: self.searcher.result_bytes_max });
-        let ranking = RefCell::new(self.search.ranking());
+        let memory = RefCell::new(self.searcher.memory()?);
+        let ranking = RefCell::new(statement.search.ranking());
         let contents = RefCell::new(BTreeMap::new());
         let content_bytes = Cell::new(0);
         let matches = Cell::new(0);
         let output = if is_current {
-            let statistics = (!is_alone).then(|| statistics.take());
             Output::Ranked { statistics, has_versions: versions == Versions::Needed }
         } else {
-            Output::Hits(statistics.take())
+            Output::Hits(statistics.unwrap_or_default())
         };
         let find_hits = || Scan {
             output: output.clone(),
             horizon: ranking.borrow_mut().horizon(),
-            ..count_terms()
+            requested_at: time,
+            ..Scan::default()
         };
-        let add = async |scanned: Scanned| {
+        let add = async |scanned: Scanned, _| {
             matches.update(|matches| matches + scanned.matches);
             for (hit, content) in scanned.hits.iter().zip(scanned.contents) {
                 if content_bytes.get() < EARLY_CONTENT_BYTES_MAX {
@@ -282,19 +312,16 @@ impl<'a> Evaluation<'a> {
             }
             memory.borrow_mut().raise_to(ranking.bytes() + content_bytes.get())
         };
-        scan_all(views, find_hits, add).await?;
+        scan_all(views, statement, find_hits, add).await?;
         let total = ranking.borrow().total(matches.get());
         let hits = ranking.into_inner().into_page();
 
-        if self.search.has_content() {
-            for_each_view(views, async |view| load(views, view, &hits, &contents, &memory).await)
-                .await?;
-        }
+        load_contents(views, statement, &hits, &contents, &memory).await?;
         Ok(Results { total, hits, contents: contents.into_inner() })
     }
 }
 
-async fn for_each_view<'v>(
+pub(crate) async fn for_each_view<'v>(
     views: &'v Views<'_>,
     work: impl AsyncFn(&'v View) -> Result<(), Setback>,
 ) -> Result<(), Setback> {
@@ -302,20 +329,24 @@ async fn for_each_view<'v>(
 }
 
 /// Gets each step from `next`, and passes its result to `add`.
-async fn scan_all(
+pub(crate) async fn scan_all(
     views: &Views<'_>,
+    statement: &Statement<'_>,
     next: impl Fn() -> Scan,
-    add: impl AsyncFn(Scanned) -> Result<(), Setback>,
+    add: impl AsyncFn(Scanned, Gathered) -> Result<(), Setback>,
 ) -> Result<(), Setback> {
     let scan_shard = async |view: &View| {
         let mut from = None;
         while !views.is_late() {
             let scan = Scan { from: from.take(), checked_until: view.checked_until, ..next() };
-            let Answer::Scanned(mut scanned) = views.run(view, Step::Scan(scan)).await? else {
-                return Err(wrong_answer());
+            let (mut scanned, gathered) = match views.run(view, statement, Step::Scan(scan)).await?
+            {
+                Answer::Scanned(scanned) => (scanned, Gathered::default()),
+                Answer::Gathered(scanned, gathered) => (scanned, gathered),
+                _ => return Err(wrong_answer()),
             };
             from = scanned.next.take();
-            add(*scanned).await?;
+            add(*scanned, gathered).await?;
             if from.is_none() {
                 return Ok(());
             }
@@ -325,36 +356,57 @@ async fn scan_all(
     for_each_view(views, scan_shard).await
 }
 
-/// Adds the missing contents of the hits in one shard.
-async fn load(
+/// Adds the missing contents of the hits, if the search asks for any.
+pub(crate) async fn load_contents(
     views: &Views<'_>,
-    view: &View,
+    statement: &Statement<'_>,
     hits: &[Hit],
     contents: &RefCell<BTreeMap<Key, Content>>,
     memory: &RefCell<Memory>,
 ) -> Result<(), Setback> {
-    let is_missing = |key: &&Key| view.has_key(key) && !contents.borrow().contains_key(key);
-    let keys: Vec<Key> = hits.iter().map(|hit| &hit.key).filter(is_missing).cloned().collect();
-    let mut rest = &keys[..];
-    while !rest.is_empty() {
-        let asked = &rest[..rest.len().min(KEYS_MAX)];
-        let loaded = match views.run(view, Step::Load(asked.to_vec())).await? {
-            Answer::Loaded(loaded) if (1..=asked.len()).contains(&loaded.len()) => loaded,
-            _ => return Err(wrong_answer()),
+    let load_shard = async |view: &View| {
+        let is_missing = |key: &&Key| view.has_key(key) && !contents.borrow().contains_key(key);
+        let keys: Vec<Key> = hits.iter().map(|hit| &hit.key).filter(is_missing).cloned().collect();
+        let take = |first: usize, answer| {
+            let Answer::Loaded(loaded) = answer else { return Err(wrong_answer()) };
+            let count = loaded.len();
+            memory.borrow_mut().add(loaded.iter().map(Content::bytes).sum())?;
+            contents.borrow_mut().extend(keys[first..].iter().cloned().zip(loaded));
+            Ok(count)
         };
-        memory.borrow_mut().add(loaded.iter().map(Content::bytes).sum())?;
-        rest = &rest[loaded.len()..];
-        contents.borrow_mut().extend(asked.iter().cloned().zip(loaded));
+        read_keys(views, view, statement, &keys, Step::Load, take).await
+    };
+    if statement.search.has_content() { for_each_view(views, load_shard).await } else { Ok(()) }
+}
+
+/// Takes steps until they have answered for all keys. `take` gets the position of the first key of
+/// an answer, and returns how many keys it has.
+pub(crate) async fn read_keys(
+    views: &Views<'_>,
+    view: &View,
+    statement: &Statement<'_>,
+    keys: &[Key],
+    step_of: impl Fn(Vec<Key>) -> Step,
+    take: impl Fn(usize, Answer) -> Result<usize, Setback>,
+) -> Result<(), Setback> {
+    let mut first = 0;
+    while first < keys.len() {
+        let asked = &keys[first..keys.len().min(first + KEYS_MAX)];
+        let count = take(first, views.run(view, statement, step_of(asked.to_vec())).await?)?;
+        if !(1..=asked.len()).contains(&count) {
+            return Err(wrong_answer());
+        }
+        first += count;
     }
     Ok(())
 }
 
 impl Memory {
-    fn raise_to(&mut self, bytes: usize) -> Result<(), Setback> {
+    pub(crate) fn raise_to(&mut self, bytes: usize) -> Result<(), Setback> {
         self.add(bytes.saturating_sub(self.permit.bytes()))
     }
 
-    fn add(&mut self, bytes: usize) -> Result<(), Setback> {
+    pub(crate) fn add(&mut self, bytes: usize) -> Result<(), Setback> {
         if self.permit.bytes() + bytes > self.bytes_max {
             return Err(Setback::Final(Error::TooManyResults(self.bytes_max)));
         }

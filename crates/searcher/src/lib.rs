@@ -7,18 +7,21 @@
 //! | `definitions` | creates, reads and drops indexes |
 //! | `views` | the two rounds that give all shards one moment; the steps on their views |
 //! | `evaluation` | repeats a search until it is exact, and merges the results of the shards |
+//! | `aggregation` | pipelines, facets and fused rankings |
 
+mod aggregation;
 mod definitions;
 mod evaluation;
 mod views;
 
+pub use aggregation::{Facets, Ranked, TagCounts};
 pub use definitions::{Access, Index};
 pub use evaluation::{Counts, Results, Versions};
 
 use bytes::Bytes;
 use flotilla_gateway::{Admission, Gateway, PendingResult, TypedRequest};
 use flotilla_protocol::request::{Failure, LARGE_REQUEST_BYTES};
-use flotilla_search::{Edition, Search};
+use flotilla_search::{Edition, Search, Statement};
 use flotilla_types::{Feature, Rng};
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -62,10 +65,20 @@ impl From<flotilla_search::Error> for Error {
 
 impl Searcher<'_> {
     /// Parses the words of `FT.SEARCH` with the meaning that all leaders give them.
-    pub fn parse<'s>(&self, index: &'s Index, words: &[Bytes]) -> Result<Search<'s>, Error> {
+    pub fn parse<'s>(&self, index: &'s Index, words: Vec<Bytes>) -> Result<Statement<'s>, Error> {
         let is_current = self.node.allows(Feature::RedisSearches);
         let edition = if is_current { Edition::Current } else { Edition::Level6 };
-        Ok(Search::parse(&index.schema, words, edition)?)
+        Ok(Statement { search: Search::parse(&index.schema, &words, edition)?, words })
+    }
+
+    /// For what nodes of an earlier format level lack, such as facets.
+    pub fn check_level(&self, subject: &str) -> Result<(), Error> {
+        let feature = Feature::RedisSearches;
+        if self.node.allows(feature) {
+            Ok(())
+        } else {
+            Err(Error::Refused(feature.refusal(subject)))
+        }
     }
 
     fn submit<T>(

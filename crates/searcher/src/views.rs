@@ -14,7 +14,7 @@ use flotilla_protocol::recipient::Recipient;
 use flotilla_protocol::request::{Failure, FailureReason};
 use flotilla_protocol::search::{HoldId, Scope, SearchRead, SearchReply, ViewId};
 use flotilla_search::limits::{FETCHED_HASH_COPIES, HASH_BYTES_MAX};
-use flotilla_search::{Answer, Edition, LackingHash, Step, Task, WantedPage};
+use flotilla_search::{Answer, LackingHash, Statement, Step, Task, WantedPage};
 use flotilla_types::{Instant, Key, Outcome, ShardId, Timestamp, planted_bug};
 use futures_util::future::try_join_all;
 use futures_util::lock::{Mutex, MutexGuard};
@@ -48,12 +48,18 @@ impl From<Failure> for Setback {
     }
 }
 
-/// What each step of a search carries.
+impl From<Error> for Setback {
+    fn from(error: Error) -> Setback {
+        Setback::Final(error)
+    }
+}
+
+/// What the steps of a search carry.
 #[derive(Clone, Copy)]
 pub(crate) struct Request<'a> {
     pub(crate) index: &'a Index,
-    pub(crate) words: &'a [Bytes],
-    pub(crate) edition: Edition,
+    /// At least one. The second round checks each.
+    pub(crate) statements: &'a [&'a Statement<'a>],
     /// `None` if the work must continue without it.
     pub(crate) client: Option<&'a Recipient>,
 }
@@ -152,8 +158,9 @@ impl<'a> Views<'a> {
         let mut needs_round = self.shards.len() > 1;
         planted_bug!(self.node, SearchInOneRound, needs_round = false);
         if needs_round {
-            let task = self.task(Step::Check).encode();
-            let check = async |view: &View| {
+            let statements = self.request.statements.iter();
+            let tasks = Vec::from_iter(statements.map(|one| self.task(one, Step::Check).encode()));
+            let check = async |view: &View, task: &Bytes| {
                 let read = SearchRead::Check {
                     scope: view.scope.clone(),
                     hold: self.hold,
@@ -165,9 +172,10 @@ impl<'a> Views<'a> {
                     _ => Err(wrong_answer()),
                 }
             };
-            let clocks = try_join_all(self.shards.iter().map(check)).await?;
-            for (view, clock) in self.shards.iter_mut().zip(clocks) {
-                view.checked_until = clock;
+            let check_all = |view| try_join_all(tasks.iter().map(move |task| check(view, task)));
+            let clocks = try_join_all(self.shards.iter().map(check_all)).await?;
+            for (view, clocks) in self.shards.iter_mut().zip(clocks) {
+                view.checked_until = clocks.into_iter().max().expect("it has a statement");
             }
         }
         self.request.index.check_row(definition.await?.row).map_err(Setback::Final)
@@ -178,9 +186,14 @@ impl<'a> Views<'a> {
     }
 
     /// Runs a step, with the pages that it needs from other shards.
-    pub(crate) async fn run(&self, view: &View, step: Step) -> Result<Answer, Setback> {
+    pub(crate) async fn run(
+        &self,
+        view: &View,
+        statement: &Statement<'_>,
+        step: Step,
+    ) -> Result<Answer, Setback> {
         let mut page_space = None;
-        let mut task = self.task(step);
+        let mut task = self.task(statement, step);
         loop {
             self.request.check_client(self.node.now())?;
             let read = SearchRead::Evaluate { view: view.id(), task: task.encode() };
@@ -255,14 +268,14 @@ impl<'a> Views<'a> {
         Ok(true)
     }
 
-    fn task(&self, step: Step) -> Task {
-        let Request { index, words, edition, .. } = self.request;
+    fn task(&self, Statement { words, search }: &Statement, step: Step) -> Task {
+        let index = self.request.index;
         Task {
-            edition,
+            edition: search.edition,
             index: index.id,
             database: index.database,
             definition: index.words.clone(),
-            search: words.to_vec(),
+            search: words.clone(),
             step,
             pages: BTreeMap::new(),
         }

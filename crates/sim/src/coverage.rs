@@ -64,6 +64,10 @@ flotilla_types::listed_enum! {
         Search,
         /// The order and the scores of a search were those of a single shard.
         Ranking,
+        /// An aggregation or a hybrid search returned the rows of a state of its index.
+        Aggregation,
+        /// The scores of a hybrid search were those of a single shard.
+        HybridRanking,
         /// A search of a complete index had the result of the oracle.
         IndexRows,
         /// A node answered a forwarded request.

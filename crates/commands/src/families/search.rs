@@ -3,6 +3,7 @@
 use crate::arguments::{Arguments, ParseResult, is, syntax_error};
 use crate::table::{NONE, commands};
 use crate::{IndexAction, Parsed, SearchCommand};
+use flotilla_api::redis::Value;
 
 commands! {
     "search" {
@@ -13,6 +14,20 @@ commands! {
         "ft.search", -3, NONE, [READ_ONLY, NO_MULTI, NO_SCRIPT, VERBOSE], "index query [option...]",
             "Returns the hashes or documents that matched at one moment",
             Parse(|a| on_index(a, IndexAction::Search(a.words[1..].to_vec())));
+        "ft.aggregate", -3, NONE, [READ_ONLY, NO_MULTI, NO_SCRIPT, VERBOSE],
+            "index query [LOAD|APPLY|FILTER|GROUPBY|SORTBY|LIMIT ...] [option...]",
+            "Groups, computes and sorts the matches of one moment",
+            Parse(|a| on_index(a, IndexAction::Aggregate(a.words[1..].to_vec())));
+        "ft.hybrid", -7, NONE, [READ_ONLY, NO_MULTI, NO_SCRIPT, VERBOSE],
+            "index SEARCH query VSIM field vector [option...]",
+            "Fuses a ranking by text with one by vectors",
+            Parse(|a| on_index(a, IndexAction::Hybrid(a.words[1..].to_vec())));
+        "ft.cursor", -4, NONE, [READ_ONLY, NO_MULTI, NO_SCRIPT, VERBOSE],
+            "READ|DEL index cursor [COUNT count]",
+            "Returns the next rows of an aggregation, or ends it", Parse(cursor);
+        "ft.tagvals", 3, NONE, [READ_ONLY, NO_MULTI, NO_SCRIPT, VERBOSE], "index field",
+            "Returns the tags that the keys have in a field",
+            Parse(|a| on_index(a, IndexAction::TagValues(a.words[1].clone())));
         "ft.info", 2, NONE, [READ_ONLY, NO_MULTI, NO_SCRIPT, VERBOSE], "index",
             "Describes an index, and counts its documents",
             Parse(|a| on_index(a, IndexAction::Info));
@@ -27,6 +42,18 @@ commands! {
 fn on_index(arguments: &Arguments, action: IndexAction) -> ParseResult {
     let name = arguments.words[0].clone();
     Ok(Parsed::Search(Box::new(SearchCommand::OnIndex { name, action })))
+}
+
+fn cursor(arguments: &Arguments) -> ParseResult {
+    let [verb, name, id, rest @ ..] = arguments.words else { return Err(syntax_error()) };
+    let id = str::from_utf8(id).ok().and_then(|id| id.parse().ok());
+    let id = id.ok_or_else(|| Value::error("Bad cursor ID"))?;
+    let action = match rest {
+        _ if is(verb, "read") => IndexAction::ReadCursor(id, rest.to_vec()),
+        [] if is(verb, "del") => IndexAction::DeleteCursor(id),
+        _ => return Err(syntax_error()),
+    };
+    Ok(Parsed::Search(Box::new(SearchCommand::OnIndex { name: name.clone(), action })))
 }
 
 fn drop_index(arguments: &Arguments) -> ParseResult {

@@ -251,8 +251,7 @@ fn unknown(words: &[Bytes]) -> Value {
         start += "(this is the Redis port: Sentinel clients need the port of --sentinel-addr)";
     }
     if words[0].get(..3).is_some_and(|family| family.eq_ignore_ascii_case(b"ft.")) {
-        start += "(only FT.CREATE, FT.SEARCH, FT.INFO, FT._LIST and FT.DROPINDEX are supported: \
-                  see docs/guides/search.md)";
+        start += "(docs/guides/search.md lists the FT commands that are supported)";
     }
     Value::error(format_args!(
         "unknown command '{}', with args beginning with: {start}",

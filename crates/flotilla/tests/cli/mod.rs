@@ -1,6 +1,7 @@
 //! Runs the binary as users do: commands, and nodes that start, fail and leave.
 
 mod acl;
+mod aggregations;
 mod archive;
 mod backup;
 mod bad_gateway;

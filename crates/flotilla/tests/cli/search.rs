@@ -6,7 +6,7 @@ use crate::block_on;
 use crate::redis::Redis;
 use flotilla_api::redis::Value;
 
-fn connect(cluster: &TestCluster, node: usize) -> Redis {
+pub(super) fn connect(cluster: &TestCluster, node: usize) -> Redis {
     Redis::at(cluster.spec(node).resp.expect("a Redis port"))
 }
 
@@ -23,7 +23,7 @@ fn flat(value: &Value) -> String {
     }
 }
 
-fn ask(redis: &mut Redis, line: &str) -> String {
+pub(super) fn ask(redis: &mut Redis, line: &str) -> String {
     flat(&redis.try_run(line))
 }
 
@@ -189,7 +189,7 @@ fn commands_outside_the_subset_and_searches_within_transactions_are_refused() {
     let cluster = TestCluster::small();
     let mut redis = connect(&cluster, 0);
     redis.run("FT.CREATE all SCHEMA t TAG");
-    assert!(ask(&mut redis, "FT.AGGREGATE all *").contains("are supported: see docs/guides/"));
+    assert!(ask(&mut redis, "FT.SUGADD all a 1").contains("docs/guides/search.md lists"));
     let script = "EVAL return(redis.call('FT.SEARCH','all','*')) 0";
     assert!(ask(&mut redis, script).contains("not allowed from script"));
     redis.run("MULTI");

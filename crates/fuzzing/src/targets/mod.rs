@@ -32,6 +32,8 @@ pub const TARGETS: &[Target] = &[
     Target { name: "json_command", run: json::command, seeds: json::command_seeds },
     Target { name: "index_definition", run: search::definition, seeds: search::definition_seeds },
     Target { name: "search_query", run: search::query, seeds: search::query_seeds },
+    Target { name: "search_pipeline", run: search::pipeline, seeds: search::pipeline_seeds },
+    Target { name: "search_expression", run: search::expression, seeds: search::expression_seeds },
     Target { name: "search_hash", run: search::hash, seeds: search::hash_seeds },
     Target { name: "search_segment", run: search::segment, seeds: search::segment_seeds },
     Target { name: "lua_script", run: lua::script, seeds: lua::script_seeds },

@@ -1,7 +1,7 @@
-//! The definitions of indexes, searches, and damaged segments.
+//! The definitions of indexes, searches, aggregations, and damaged segments.
 
 use bytes::Bytes;
-use flotilla_search::testing::MemoryShard;
+use flotilla_search::testing::{MemoryCluster, MemoryShard};
 use flotilla_search::{
     Answer, Changes, Definition, Edition, Output, Scale, Scan, Schema, Step, Task, Work, audit,
 };
@@ -139,6 +139,46 @@ pub(super) fn query_seeds() -> Vec<Vec<u8>> {
         "@n:[(0 +inf] @n!=3 -ismissing(@n) @g:[1 2 3 km]\nSORTBY\nn\nDESC\nLIMIT\n0\n5",
         "(@t:{$p})=>[KNN 3 @v $v AS d]\nPARAMS\n4\np\na\nv\nabcd\nRETURN\n4\nd\n$.w\nAS\nx",
         "@v:[VECTOR_RANGE 2 $v]=>{$YIELD_DISTANCE_AS: d}\nPARAMS\n2\nv\nabcd\nDIALECT\n2",
+    ];
+    seeds.map(Vec::from).into()
+}
+
+/// For `FT.AGGREGATE`, or for `FT.HYBRID` if it begins with `SEARCH`.
+pub(super) fn pipeline(input: &[u8]) {
+    static SHARD: LazyLock<MemoryShard> = LazyLock::new(|| {
+        let row = |(key, text): (&'static str, &str)| {
+            let value = stored(Tag::of(ValueType::Json), text.as_bytes(), None);
+            (Key::new(key).expect("a valid key"), value)
+        };
+        let mut shard = MemoryShard::of([("d1", DOCUMENT), ("d2", r#"{"n":-7}"#)].map(row).into());
+        shard.add_index(&words(DEFINITION.as_bytes()));
+        shard.step(Work::All);
+        shard
+    });
+    let (shards, definition) = (std::slice::from_ref(&*SHARD), &words(DEFINITION.as_bytes()));
+    let _ = MemoryCluster { shards, definition, bytes_max: 1 << 20 }.aggregate(&words(input));
+}
+
+pub(super) fn pipeline_seeds() -> Vec<Vec<u8>> {
+    let seeds = [
+        "* ADDSCORES LOAD 3 $.t AS x GROUPBY 2 @t @g REDUCE STDDEV 1 @n REDUCE QUANTILE 2 @n 0.5 \
+         REDUCE FIRST_VALUE 4 @x BY @n DESC REDUCE RANDOM_SAMPLE 2 @w 3 AS s SORTBY 2 @s ASC MAX 4",
+        "* LOAD * FILTER @n<5 APPLY @n*2 AS m LIMIT 0 9 WITHCURSOR COUNT 1 MAXIDLE 5",
+        "SEARCH fox YIELD_SCORE_AS a VSIM @v $v KNN 2 K 3 FILTER @n>0 COMBINE LINEAR 4 ALPHA 1 BETA 2 \
+         GROUPBY 1 @t REDUCE TOLIST 1 @a PARAMS 2 v abcd",
+    ];
+    seeds.map(|seed| seed.replace(' ', "\n").into()).into()
+}
+
+pub(super) fn expression(input: &[u8]) {
+    pipeline(&[b"fox\nAPPLY\n", input, b"\nAS\nr"].concat());
+}
+
+pub(super) fn expression_seeds() -> Vec<Vec<u8>> {
+    let seeds = [
+        "!(-@n + 2.5e3 * 3 ^ 2 % 7 >= log(2) || exists(@t) && @w != 'a\\'b')",
+        "case(contains(upper(@w), \"X\"), split(@t, ',', ' '), substr(format('%s%%', @n), -3, 2))",
+        "timefmt(month(parsetime('2024-02-29 1:2', '%F %H:%M')), '%c %3f') + geodistance(@g, 1, 2)",
     ];
     seeds.map(Vec::from).into()
 }

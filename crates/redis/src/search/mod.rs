@@ -1,7 +1,12 @@
 //! The commands of indexes. `flotilla-searcher` runs them, and `replies` has the forms of
-//! `FT.SEARCH` and `FT.INFO` in both protocols.
+//! `FT.SEARCH` and `FT.INFO` in both protocols. `aggregations` has the commands with a pipeline, and
+//! `cursors` what a node remembers between their reads.
 
+mod aggregations;
+mod cursors;
 mod replies;
+
+pub(crate) use cursors::Cursors;
 
 use crate::{Service, Session};
 use bytes::Bytes;
@@ -59,13 +64,19 @@ impl Session<'_> {
             IndexAction::Search(words) => {
                 let (index, mut memory) =
                     self.load_index("ft.search", name, Access::Search).await?;
-                let search = searcher.parse(&index, &words).map_err(reply_of)?;
+                let statement = searcher.parse(&index, words).map_err(reply_of)?;
+                let search = &statement.search;
                 memory.grow(search.memory_bytes).map_err(|error| service.failure_reply(error))?;
-                let found = searcher.search(&index, &words, &search, Versions::Needless);
+                let found = searcher.search(&index, &statement, Versions::Needless);
                 let results = found.await.map_err(reply_of)?;
-                let reply = self.search_reply(|form| replies::results(results, &search, form));
+                let reply = self.search_reply(|form| replies::results(results, search, form));
                 service.admit_reply(reply)
             }
+            IndexAction::Aggregate(words) => self.aggregate(name, words).await,
+            IndexAction::Hybrid(words) => self.search_hybrid(name, &words).await,
+            IndexAction::TagValues(field) => self.list_tags(name, &field).await,
+            IndexAction::ReadCursor(id, words) => self.read_cursor(name, id, &words).await,
+            IndexAction::DeleteCursor(id) => self.delete_cursor(name, id).await,
             IndexAction::Info => {
                 let (index, _memory) = self.load_index("ft.info", name, Access::Search).await?;
                 let counts = searcher.count(&index).await.map_err(reply_of)?;

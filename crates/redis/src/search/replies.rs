@@ -52,6 +52,13 @@ pub(super) fn results(results: Results, search: &Search, protocol: Protocol) -> 
         let values = parts_of_hits.flatten().map(|(_, value)| value);
         return Value::Array([total].into_iter().chain(values).collect());
     }
+    results_of_resp3(total, parts_of_hits)
+}
+
+pub(super) fn results_of_resp3(
+    total: Value,
+    parts_of_hits: impl Iterator<Item = Vec<(&'static str, Value)>>,
+) -> Value {
     let nothing = || Value::Array(Vec::new());
     let result = |mut parts: Vec<_>| {
         parts.push(("values", nothing()));

@@ -54,8 +54,7 @@ struct TooLarge;
 impl<'a> Batch<'a> {
     /// The segment gets the number of the batch.
     pub(crate) fn new(schema: &'a Schema, shape: &'a Shape<'a>, number: u64, scale: Scale) -> Self {
-        let long_columns = shape.columns.iter().filter(|one| one.has_few_distinct_cells()).count();
-        let segment = Segment::empty(number, scale, shape.columns.len() as u16, long_columns as u8);
+        let segment = Segment::empty(number, scale, schema.layout(&shape.columns));
         let (terms, entries, cells, vectors, term) = Default::default();
         let (other_bytes, entry_bytes) = (0, 0);
         Batch {
@@ -325,6 +324,9 @@ impl<'a> Batch<'a> {
                     Some(value) if value.len() > VALUE_BYTES_MAX => Cell::TooLong.encode(cells),
                     value => value.as_deref().map_or(Cell::Missing, Cell::Present).encode(cells),
                 },
+                (Column::Codes(field), Some(fields)) => {
+                    self.schema.vector_format(field).write_codes(fields.vectors(field), cells);
+                }
                 (Column::SortValue(field), Some(fields)) => {
                     let value = fields.sort_bytes(field);
                     value.as_deref().map_or(Cell::Missing, Cell::Present).encode(cells);

@@ -1,11 +1,16 @@
 //! The columns of a segment, and the content of their cells.
 
 use super::term;
-use crate::{Kind, Schema};
+use crate::segment::Layout;
+use crate::{Kind, Schema, VectorFormat};
 use std::ops::Range;
 
 /// Longer values come from their documents.
 pub(super) const VALUE_BYTES_MAX: usize = 256;
+/// The store caches no longer row.
+const CODE_PAGE_BYTES: usize = flotilla_types::CHUNK_BYTES - 1_024;
+/// The most bytes of a page for a cell, besides its content.
+const CELL_OVERHEAD: usize = 6;
 /// The first byte of a cell of a field. The cell of a missing field is empty.
 const PRESENT: u8 = 1;
 const TOO_LONG: u8 = 2;
@@ -22,6 +27,8 @@ pub(crate) enum Column {
     Score,
     /// All numbers or places of a field, as in their terms; or its first string.
     Field(usize),
+    /// Only when it is stored: the codes of the vectors in a field.
+    Codes(usize),
     /// Only in memory: the sort value of a field, whatever its length.
     SortValue(usize),
 }
@@ -33,14 +40,28 @@ pub(crate) enum Cell<'a> {
     TooLong,
 }
 
-impl Column {
-    /// Those with this property come first.
-    pub(super) fn has_few_distinct_cells(self) -> bool {
-        matches!(self, Column::Length | Column::Batch)
-    }
-}
-
 impl Schema {
+    /// For a segment with these columns.
+    pub(super) fn layout(&self, columns: &[Column]) -> Layout {
+        let has_few_cells = |column: &&Column| matches!(column, Column::Length | Column::Batch);
+        let code_bytes = columns.iter().filter_map(|column| match column {
+            Column::Codes(field) => Some(self.vector_format(*field).code_bytes()),
+            _ => None,
+        });
+        let widest = code_bytes.clone().max().unwrap_or(0);
+        Layout {
+            columns: columns.len() as u16,
+            long_columns: columns.iter().filter(has_few_cells).count() as u8,
+            code_columns: code_bytes.count() as u16,
+            codes_per_page: (CODE_PAGE_BYTES / (widest + CELL_OVERHEAD)) as u16,
+        }
+    }
+
+    pub(super) fn vector_format(&self, field: usize) -> &VectorFormat {
+        let Kind::Vector(format) = &self.fields[field].kind else { panic!("it is no vector") };
+        format
+    }
+
     /// Those of a stored segment, in order.
     pub(crate) fn columns(&self) -> Vec<Column> {
         let has = |is_kind: fn(&Kind) -> bool| self.fields.iter().any(|field| is_kind(&field.kind));
@@ -65,6 +86,8 @@ impl Schema {
                 columns.push(Column::Field(position));
             }
         }
+        let is_vector = |field: &usize| matches!(self.fields[*field].kind, Kind::Vector(_));
+        columns.extend((0..self.fields.len()).filter(is_vector).map(Column::Codes));
         columns
     }
 }

@@ -24,6 +24,7 @@ pub(crate) struct Sieve<'a> {
     /// Their first bytes. A word shares it with its stem.
     initials: [bool; 256],
     patterns: Vec<&'a Pattern>,
+    has_all_tags: bool,
 }
 
 impl Shape<'_> {
@@ -40,7 +41,7 @@ impl Shape<'_> {
     }
 
     pub(super) fn has_tag(&self, tag: &[u8]) -> bool {
-        self.sieve.as_ref().is_none_or(|sieve| sieve.passes(tag))
+        self.sieve.as_ref().is_none_or(|sieve| sieve.has_all_tags || sieve.passes(tag))
     }
 
     #[inline]
@@ -54,11 +55,16 @@ impl Shape<'_> {
 impl<'a> Sieve<'a> {
     pub(crate) fn new() -> Sieve<'a> {
         let (fields, texts, patterns) = Default::default();
-        Sieve { fields, texts, initials: [false; 256], patterns }
+        Sieve { fields, texts, initials: [false; 256], patterns, has_all_tags: false }
     }
 
     pub(crate) fn add_fields(&mut self, fields: &[usize]) {
         self.fields.extend(fields);
+    }
+
+    pub(crate) fn add_tags_of(&mut self, field: usize) {
+        self.fields.insert(field);
+        self.has_all_tags = true;
     }
 
     pub(crate) fn add_text(&mut self, text: &'a [u8]) {

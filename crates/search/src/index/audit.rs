@@ -204,7 +204,7 @@ fn fingerprints(reader: &Reader) -> Result<Vec<u64>, Stop> {
         ensure(is_valid, || format!("the record of a segment omits {}", own.escape_ascii()))?;
         terms.advance()?;
     }
-    for column in 0..segment.columns {
+    for column in 0..segment.layout.columns {
         reader.for_each_cell(column.into(), &live, |id, cell| {
             sums[id] = sums[id].wrapping_add(xxh3_64_with_seed(cell, column.into()));
             Ok(ControlFlow::Continue(()))

@@ -71,9 +71,9 @@ impl Merge {
 
     pub(super) fn begin(manifest: &mut Manifest, run: Range<usize>, scale: Scale) -> Merge {
         let inputs = &manifest.segments[run];
-        let Segment { first_batch, columns, long_columns, .. } = inputs[0];
+        let Segment { first_batch, layout, .. } = inputs[0];
         manifest.merging = inputs.iter().map(|input| input.number).collect();
-        let empty = Segment::empty(manifest.take_number(), scale, columns, long_columns);
+        let empty = Segment::empty(manifest.take_number(), scale, layout);
         let output = Segment { first_batch, ..empty };
         Merge { output, directory: Directory::default(), stage: Stage::Keys }
     }
@@ -258,7 +258,7 @@ impl Step<'_> {
             let pages = ids.old.chunks(output.cells_per_page(column)).enumerate();
             pages.map(move |(number, page)| (column, number, page))
         };
-        let pages = (0..output.columns.into()).flat_map(pages_of);
+        let pages = (0..output.layout.columns.into()).flat_map(pages_of);
         for ((column, number, page), finished) in pages.zip(1..).skip(finished as usize) {
             let cell_of = |(input, id): &(u8, u16)| {
                 self.inputs[usize::from(*input)].cell(column, (*id).into())

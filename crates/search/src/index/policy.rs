@@ -71,13 +71,14 @@ fn choose_wasteful(segments: &[Segment]) -> Option<Range<usize>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::segment::Layout;
     use flotilla_types::Rng;
 
     /// Returns the most segments at any time, and how often an entry was rewritten.
     fn simulate(activity: Activity, mut next_batch: impl FnMut(u32) -> u32) -> (usize, f64) {
         let mut segments: Vec<Segment> = Vec::new();
         let (mut most, mut written, mut rewritten) = (0, 0, 0);
-        let with = |entries| Segment { entries, ..Segment::empty(0, Scale(0), 0, 0) };
+        let with = |entries| Segment { entries, ..Segment::empty(0, Scale(0), Layout::default()) };
         for step in 0..4_000 {
             let entries = next_batch(step);
             segments.push(with(entries));

@@ -21,7 +21,7 @@ use crate::entry::Sieve;
 use crate::error::shown;
 use crate::fields::Fields;
 use crate::place::Place;
-use crate::vector::QueryVector;
+use crate::vector::{Probe, QueryVector};
 use crate::{Edition, Error, Number, Schema, VectorFormat};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
@@ -115,6 +115,7 @@ pub(crate) struct Distance {
     pub(crate) field: usize,
     format: VectorFormat,
     vector: QueryVector,
+    pub(crate) probe: Option<Probe>,
     /// For `SORTBY` and in the reply.
     name: Option<Bytes>,
 }
@@ -255,6 +256,11 @@ impl Edition {
 }
 
 impl Distance {
+    /// Two floats and a short integer for each number.
+    pub(crate) fn memory_bytes(&self) -> usize {
+        18 * self.format.dimensions
+    }
+
     /// Like [`Query::distance`], for the vectors in a row. `None` if the row is invalid.
     pub(crate) fn measure(&self, packed: &[u8]) -> Option<f64> {
         let vectors = packed.chunks_exact(self.format.blob_bytes());

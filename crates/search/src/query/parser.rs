@@ -542,7 +542,8 @@ impl<'a> Parser<'a> {
                 format.blob_bytes()
             )));
         };
-        self.query.distances.push(Distance { field, format: format.clone(), vector, name: None });
+        let (format, probe) = (format.clone(), format.probe(&vector));
+        self.query.distances.push(Distance { field, format, vector, probe, name: None });
         Ok(self.query.distances.len() - 1)
     }
 

@@ -105,6 +105,10 @@ impl Bitmap {
         self.words[id / 64] |= 1 << (id % 64);
     }
 
+    pub(crate) fn segment_len(&self) -> usize {
+        self.len
+    }
+
     pub(crate) fn count(&self) -> usize {
         count_ones(&self.words)
     }

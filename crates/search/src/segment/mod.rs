@@ -21,7 +21,7 @@ mod writer;
 
 pub(crate) use bitmap::{Bitmap, Places};
 pub(crate) use dictionary::Terms;
-pub(crate) use reader::{Reader, RowSource};
+pub(crate) use reader::{Cells, Reader, RowSource};
 pub(crate) use writer::{Directory, Row, Writer};
 
 use crate::Scale;
@@ -51,9 +51,7 @@ pub(crate) struct Segment {
     /// It has the entries of the batches from this one up to the first one of the next segment.
     pub(crate) first_batch: u64,
     pub(crate) scale: Scale,
-    pub(crate) columns: u16,
-    /// So many of the first columns have long pages.
-    pub(crate) long_columns: u8,
+    pub(crate) layout: Layout,
     /// With the deleted ones.
     pub(crate) entries: u32,
     pub(crate) deleted: u32,
@@ -67,6 +65,17 @@ pub(crate) struct Segment {
     pub(crate) has_exceptions: bool,
     /// No live entry has an earlier deadline; and none has a field that is due earlier.
     pub(crate) first_times: [Timestamp; 2],
+}
+
+/// The columns of a segment.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub(crate) struct Layout {
+    pub(crate) columns: u16,
+    /// So many of the first ones have long pages.
+    pub(crate) long_columns: u8,
+    /// So many of the last ones have the codes of vectors.
+    pub(crate) code_columns: u16,
+    pub(crate) codes_per_page: u16,
 }
 
 /// A sequence of rows.
@@ -104,13 +113,12 @@ impl Part {
 }
 
 impl Segment {
-    pub(crate) fn empty(number: u64, scale: Scale, columns: u16, long_columns: u8) -> Segment {
+    pub(crate) fn empty(number: u64, scale: Scale, layout: Layout) -> Segment {
         Segment {
             number,
             first_batch: number,
             scale,
-            columns,
-            long_columns,
+            layout,
             entries: 0,
             deleted: 0,
             words: 0,
@@ -163,8 +171,12 @@ impl Segment {
     }
 
     pub(crate) fn cells_per_page(&self, column: usize) -> usize {
-        let is_long = column < self.long_columns.into();
-        self.scale.of(if is_long { CELLS_PER_LONG_PAGE } else { CELLS_PER_PAGE })
+        let Layout { columns, long_columns, code_columns, codes_per_page } = self.layout;
+        self.scale.of(match column {
+            _ if column < long_columns.into() => CELLS_PER_LONG_PAGE,
+            _ if column + usize::from(code_columns) < columns.into() => CELLS_PER_PAGE,
+            _ => codes_per_page.into(),
+        })
     }
 
     fn chunk_bytes(&self) -> usize {

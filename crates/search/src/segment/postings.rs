@@ -153,6 +153,16 @@ pub(crate) fn add_ids(list: &[u8], len: usize, ids: &mut Bitmap) -> Option<()> {
     })
 }
 
+/// How many of its ids are among these. `None` if the list is invalid.
+pub(crate) fn count_among(list: &[u8], ids: &Bitmap) -> Option<usize> {
+    let mut count = 0;
+    for_each(list, ids.segment_len(), |id, _| {
+        count += usize::from(ids.contains(id));
+        Some(())
+    })?;
+    Some(count)
+}
+
 impl Posting<'_> {
     /// In ascending order.
     pub(crate) fn positions(&self) -> impl Iterator<Item = u32> {

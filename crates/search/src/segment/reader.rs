@@ -38,6 +38,24 @@ pub(crate) struct Reader<'a> {
     latest: RefCell<[Option<(Part, usize, Bytes)>; 9]>,
 }
 
+/// Reads one column at ascending ids, and keeps its present page.
+pub(crate) struct Cells<'a> {
+    reader: &'a Reader<'a>,
+    column: usize,
+    page: Option<(Page, Range<usize>)>,
+}
+
+impl Cells<'_> {
+    /// It shares the memory of its page.
+    pub(crate) fn get(&mut self, id: usize) -> Result<Bytes, Stop> {
+        let (page, ids) = match &self.page {
+            Some(page) if page.1.contains(&id) => page,
+            _ => self.page.insert(self.reader.page_of(self.column, id)?),
+        };
+        page.distinct().get_shared(page.code(id - ids.start)).valid()
+    }
+}
+
 impl<'a> Reader<'a> {
     pub(crate) fn new(
         source: impl RowSource + 'a,
@@ -129,8 +147,11 @@ impl<'a> Reader<'a> {
     }
 
     pub(crate) fn cell(&self, column: usize, id: usize) -> Result<Bytes, Stop> {
-        let (page, ids) = self.page_of(column, id)?;
-        page.distinct().get_shared(page.code(id - ids.start)).valid()
+        self.cells(column).get(id)
+    }
+
+    pub(crate) fn cells(&self, column: usize) -> Cells<'_> {
+        Cells { reader: self, column, page: None }
     }
 
     /// Visits the cells of these ids, in order. Returns the id at which `visit` has stopped.
@@ -205,8 +226,38 @@ impl<'a> Reader<'a> {
         Ok(numbers)
     }
 
+    /// Like [`Reader::numbers`], for one of the [`Reader::pages_with`] the ids. `decode` gets all
+    /// their distinct cells at once, in the order of their memory.
+    pub(crate) fn for_each_number_in(
+        &self,
+        column: usize,
+        range: Range<usize>,
+        ids: &Bitmap,
+        decode: impl FnOnce(&[&[u8]]) -> Option<Vec<f64>>,
+        mut visit: impl FnMut(usize, f64),
+    ) -> Result<(), Stop> {
+        let (page, _) = self.page_of(column, range.start)?;
+        let code_of = |id: usize| page.code(id - range.start);
+        // By their codes: where the wanted cells are among those for `decode`.
+        let mut places = vec![None; page.distinct().len()];
+        let want = |id| places.get_mut(code_of(id)).map(|place| *place = Some(0));
+        ids.try_for_each_in(range.clone(), want).valid()?;
+        let mut cells = Vec::with_capacity(places.len());
+        for (code, place) in places.iter_mut().enumerate().filter(|(_, own)| own.is_some()) {
+            *place = Some(cells.len());
+            cells.push(page.distinct().get(code).valid()?);
+        }
+        let numbers = decode(&cells).valid()?;
+        let visit = |id| places[code_of(id)].map(|place| visit(id, numbers[place]));
+        ids.try_for_each_in(range.clone(), visit).valid()
+    }
+
     /// All ids of each page that has any of these.
-    fn pages_with(&self, column: usize, ids: &Bitmap) -> impl Iterator<Item = Range<usize>> {
+    pub(crate) fn pages_with(
+        &self,
+        column: usize,
+        ids: &Bitmap,
+    ) -> impl Iterator<Item = Range<usize>> {
         let (len, per_page) = (self.segment.len(), self.segment.cells_per_page(column));
         let pages = (0..len).step_by(per_page).map(move |start| start..len.min(start + per_page));
         pages.filter(|page| ids.has_any_in(page.clone()))

@@ -2,7 +2,8 @@
 
 use super::opened::{Opened, ids_until};
 use super::run::Run;
-use super::{Rejection, Scan, Scanned};
+use super::{Output, Rejection, Scan, Scanned};
+use crate::aggregate::Gatherer;
 use crate::entry::term::Class;
 use crate::fields::Fields;
 use crate::query::Distances;
@@ -10,6 +11,8 @@ use crate::segment::Bitmap;
 use crate::stop::{Stop, Valid};
 use crate::{Ranking, Statistics};
 use borsh::{BorshDeserialize, BorshSerialize};
+use bytes::Bytes;
+use std::collections::BTreeMap;
 
 /// The most hits that are made before the step can end.
 const PORTION_MAX: usize = 2_048;
@@ -24,6 +27,9 @@ pub(super) enum Goal {
     /// For [`crate::Edition::Level6`].
     StatisticsOfMatches,
     Hits(Statistics),
+    Rows(Statistics),
+    /// Of this field.
+    Tags(usize),
 }
 
 /// Where the work in a segment continues.
@@ -32,8 +38,8 @@ pub(super) enum Resume {
     #[default]
     Start,
     AtId(u32),
-    /// At the row of vectors with this name.
-    AtVectors(Vec<u8>),
+    /// At the row of vectors with this name, for the ids from this one on.
+    AtVectors(Vec<u8>, u32),
 }
 
 /// Some ids of a segment that may match.
@@ -53,14 +59,38 @@ pub(super) struct Collector<'r, 'a> {
     pub(super) goal: Goal,
     pub(super) scanned: Scanned,
     pub(super) ranking: Ranking,
+    /// Only for [`Goal::Rows`].
+    pub(super) gatherer: Option<Gatherer<'a>>,
+    pub(super) tags: BTreeMap<Bytes, u64>,
+    pub(super) tag_bytes: usize,
     /// Whether it has evaluated the query on any segment.
     has_matched: bool,
+    /// The step ends with the present portion, for which it has got more work.
+    pub(super) is_ending: bool,
 }
 
 impl<'r, 'a> Collector<'r, 'a> {
     pub(super) fn new(run: &'r Run<'a>, scan: &'r Scan, goal: Goal) -> Collector<'r, 'a> {
         let ranking = run.search.ranking().within(scan.horizon.clone());
-        Collector { run, scan, goal, scanned: Scanned::default(), ranking, has_matched: false }
+        let gatherer = match (&scan.output, run.pipeline) {
+            (Output::Rows { window, .. }, Some(pipeline)) => {
+                Some(pipeline.gatherer(window.clone()))
+            }
+            _ => None,
+        };
+        let (scanned, tags, tag_bytes) = Default::default();
+        Collector {
+            run,
+            scan,
+            goal,
+            scanned,
+            ranking,
+            gatherer,
+            tags,
+            tag_bytes,
+            has_matched: false,
+            is_ending: false,
+        }
     }
 
     /// For a segment in memory. The work for its keys has limited its size.
@@ -95,6 +125,8 @@ impl<'r, 'a> Collector<'r, 'a> {
                 self.scanned.statistics.add(&matcher.statistics(&portion.ids)?);
             }
             Goal::Hits(_) => self.add_hits(segment, &mut portion)?,
+            Goal::Rows(_) => self.add_rows(segment, &mut portion)?,
+            Goal::Tags(field) => self.count_tags(segment, &portion.ids, field)?,
         }
         self.scanned.matches += portion.ids.count() as u64;
         Ok(portion.next)
@@ -104,7 +136,7 @@ impl<'r, 'a> Collector<'r, 'a> {
     fn next_portion(&mut self, segment: &Opened, from: Resume) -> Result<Portion, Stop> {
         let matcher = &segment.matcher;
         let mut ids = self.possible_matches(segment)?;
-        if let Resume::AtId(id) = from {
+        if let Resume::AtId(id) | Resume::AtVectors(_, id) = from {
             ids.keep_from(id as usize);
         }
         let query = &self.run.search.query;

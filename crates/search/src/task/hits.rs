@@ -79,8 +79,10 @@ impl Collector<'_, '_> {
         Ok(())
     }
 
-    fn scores(&self, segment: &Opened, ids: &Bitmap) -> Result<Vec<f64>, Stop> {
-        let Goal::Hits(statistics) = &self.goal else { unreachable!("only hits have scores") };
+    pub(super) fn scores(&self, segment: &Opened, ids: &Bitmap) -> Result<Vec<f64>, Stop> {
+        let (Goal::Hits(statistics) | Goal::Rows(statistics)) = &self.goal else {
+            unreachable!("only hits and rows have scores")
+        };
         segment.matcher.scores(ids, statistics)
     }
 

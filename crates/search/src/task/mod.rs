@@ -7,15 +7,20 @@
 //! |---|---|
 //! | `run` | what the parts share; the second round, and the content of the page |
 //! | `scan`, `opened` | walks the segments and the other keys; which entries it trusts |
-//! | `collector`, `vectors`, `hits` | the matches of one segment; their distances; the best ones |
+//! | `collector`, `hits` | the matches of one segment; the best ones |
+//! | `bounds`, `vectors` | which of their vectors can be near; their distances |
+//! | `gathering` | the rows of a pipeline, and the counts of tags |
 
+mod bounds;
 mod collector;
+mod gathering;
 mod hits;
 mod opened;
 mod run;
 mod scan;
 mod vectors;
 
+use crate::aggregate::{Gathered, Pipeline, PipelineText, Value, Window};
 use crate::meter::Meter;
 use crate::query::Plan;
 use crate::stop::Stop;
@@ -79,6 +84,8 @@ pub enum Step {
     Scan(Scan),
     /// Reads the content of the first keys, at least one.
     Load(Vec<Key>),
+    /// Likewise, the values that a pipeline needs. Not in [`Edition::Level6`].
+    Values(PipelineText, Vec<Key>),
 }
 
 #[derive(Clone, Debug, Default, PartialEq, BorshSerialize, BorshDeserialize)]
@@ -111,6 +118,10 @@ pub enum Output {
         /// They cost a read of each key.
         has_versions: bool,
     },
+    /// The first stage of a pipeline, for its matches. Not in [`Edition::Level6`].
+    Rows { statistics: Statistics, pipeline: PipelineText, window: Option<Window> },
+    /// How many matches have each tag of the field at this position. Not in [`Edition::Level6`].
+    Tags(u16),
 }
 
 /// Where the next step begins. The client's node returns it to the leader unread.
@@ -138,6 +149,10 @@ pub enum Answer {
     Refused(String),
     /// In place of [`Answer::NeedsPages`]. Not in [`Edition::Level6`].
     NeedsHash(LackingHash),
+    /// In place of [`Answer::Scanned`], for [`Output::Rows`] and [`Output::Tags`].
+    Gathered(Box<Scanned>, Gathered),
+    /// For each key, one for each source of the pipeline.
+    Values(Vec<Vec<Option<Value>>>),
 }
 
 #[derive(Clone, Debug, Default, PartialEq, BorshSerialize, BorshDeserialize)]
@@ -220,19 +235,26 @@ impl Task {
     fn try_run(&self, rows: &dyn Rows, changes: Changes) -> Result<Answer, Stop> {
         let schema = Schema::parse(&self.definition)?;
         let search = Search::parse(&schema, &self.search, self.edition)?;
+        let pipeline = match &self.step {
+            Step::Scan(Scan { output: Output::Rows { pipeline, .. }, .. })
+            | Step::Values(pipeline, _) => Some(Pipeline::new(pipeline, &search)?),
+            _ => None,
+        };
         let run = Run {
+            pipeline: pipeline.as_ref(),
             task: self,
             search: &search,
             rows,
             meter: &Meter::new(rows.scale().of(STEP_WORK)),
             plan: &Plan::new(&search),
-            shape: &run::shape_of(&search),
+            shape: &run::shape_of(&search, &self.step),
             has_read_document: false.into(),
         };
         match &self.step {
             Step::Check => run.check(changes),
             Step::Scan(scan) => scan::run(&run, scan),
             Step::Load(keys) => run.load(keys, usize::MAX).map(Answer::Loaded),
+            Step::Values(_, keys) => run.values(keys).map(Answer::Values),
         }
     }
 }

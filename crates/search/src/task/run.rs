@@ -2,7 +2,8 @@
 
 use super::collector::{Collector, Goal};
 use super::opened::Opened;
-use super::{Answer, Changes, Scan, Task, Write};
+use super::{Answer, Changes, Output, Scan, Step, Task, Write};
+use crate::aggregate::Pipeline;
 use crate::document::Document;
 use crate::entry::{Batch, Built, Column, Entry, Shape};
 use crate::fields::Fields;
@@ -24,6 +25,7 @@ const CHECK_WORK_MAX: usize = 4 << 20;
 pub(super) struct Run<'a> {
     pub(super) task: &'a Task,
     pub(super) search: &'a Search<'a>,
+    pub(super) pipeline: Option<&'a Pipeline>,
     pub(super) rows: &'a dyn Rows,
     pub(super) meter: &'a Meter,
     pub(super) plan: &'a Plan<'a>,
@@ -40,7 +42,7 @@ pub(super) struct Probe<'r, 'a> {
 }
 
 /// The parts of an entry that the search reads.
-pub(super) fn shape_of<'a>(search: &'a Search) -> Shape<'a> {
+pub(super) fn shape_of<'a>(search: &'a Search, step: &Step) -> Shape<'a> {
     let mut columns = Vec::new();
     if search.needs_statistics() {
         columns.push(Column::Length);
@@ -54,7 +56,11 @@ pub(super) fn shape_of<'a>(search: &'a Search) -> Shape<'a> {
     if let Some(Property::Field(field)) = search.sort_by {
         columns.push(Column::SortValue(field));
     }
-    Shape { columns, sieve: Some(search.query.sieve()) }
+    let mut sieve = search.query.sieve();
+    if let Step::Scan(Scan { output: Output::Tags(field), .. }) = step {
+        sieve.add_tags_of((*field).into());
+    }
+    Shape { columns, sieve: Some(sieve) }
 }
 
 impl<'a> Run<'a> {

@@ -5,6 +5,7 @@ use super::collector::{Collector, Goal, Resume};
 use super::opened::{Opened, StoredIndex};
 use super::run::Run;
 use super::{Answer, Cursor, Output, Rejection, Scan, Scanned};
+use crate::aggregate::Gatherer;
 use crate::entry::{Batch, Entry, Shape, TERM_RULES};
 use crate::fields::Fields;
 use crate::index::IndexRows;
@@ -143,6 +144,8 @@ fn goal_of(run: &Run, scan: &Scan, own_pass: Option<&OwnPass>) -> Goal {
         }
         (None, Output::Statistics) => Goal::Statistics,
         (None, Output::Counts) => Goal::Counts,
+        (None, Output::Rows { statistics, .. }) => Goal::Rows(statistics.clone()),
+        (None, Output::Tags(field)) => Goal::Tags((*field).into()),
     }
 }
 
@@ -225,6 +228,9 @@ impl<'a> Walker<'_, 'a> {
             }
             None => Stretch::Untrusted { segment, from: 0 },
         };
+        if self.collector.is_ending {
+            self.run.meter.exhaust();
+        }
         self.opened.insert(segment, opened);
         Ok(Some(next))
     }
@@ -302,8 +308,14 @@ impl<'a> Walker<'_, 'a> {
     }
 
     fn finish(self, next: Option<Cursor>) -> Result<Answer, Stop> {
-        let Walker { run, scan, collector: Collector { scanned, ranking, .. }, .. } = self;
+        let Walker { run, scan, collector, .. } = self;
+        let Collector { scanned, ranking, gatherer, tags, .. } = collector;
         let mut scanned = Scanned { hits: ranking.into_candidates(), next, ..scanned };
+        if let Output::Rows { .. } | Output::Tags(_) = scan.output {
+            let mut gathered = gatherer.map(Gatherer::into_gathered).unwrap_or_default();
+            gathered.tags = tags;
+            return Ok(Answer::Gathered(Box::new(scanned), gathered));
+        }
         if scan.output.has_versions() {
             for hit in &mut scanned.hits {
                 hit.version = run.rows.version(&hit.key)?.valid()?;

@@ -1,6 +1,8 @@
-//! Measures the vectors of the entries that may match. For few of them, it finds each row by its
-//! name. For many, it passes all rows of the segment in order, and keeps the near ones.
+//! Measures the vectors of the entries that may match. If their codes leave few of them, it finds
+//! each row by its name. For many, it passes all rows of the segment in order, and keeps the near
+//! ones.
 
+use super::bounds::Narrowed;
 use super::collector::{Collector, Goal, Portion, Resume};
 use super::opened::Opened;
 use crate::entry::{Column, key_of_vector_row, vector_row};
@@ -20,9 +22,11 @@ const NEAR_IDS_MIN: usize = 32;
 
 /// What each match has: a distance, and for `VECTOR_RANGE` its limit.
 #[derive(Clone, Copy)]
-struct Gauge {
-    distance: usize,
-    radius: Option<f64>,
+pub(super) struct Gauge {
+    pub(super) distance: usize,
+    pub(super) radius: Option<f64>,
+    /// The count of `KNN`, and 0 with a radius.
+    pub(super) nearest: usize,
 }
 
 impl Collector<'_, '_> {
@@ -35,28 +39,43 @@ impl Collector<'_, '_> {
     ) -> Result<Portion, Stop> {
         // This also narrows the horizon.
         self.ranking.horizon();
-        let is_wide =
-            || possible.count() * ROWS_PER_LOOKUP > segment.matcher.reader.segment().live();
         let (Some((index, batches)), Some(gauge)) = (&segment.stored, self.gauge()) else {
             return self.measure_by_ids(segment, possible);
         };
+        let matcher = &segment.matcher;
         let field = self.run.search.query.distances[gauge.distance].field;
-        let end = vector_row(field, batches.end, &[]);
-        let start = match from {
-            Resume::AtVectors(name) => name,
-            Resume::Start if is_wide() => vector_row(field, batches.start, &[]),
-            Resume::Start | Resume::AtId(_) => return self.measure_by_ids(segment, possible),
+        let (start, first_id) = if let Resume::AtVectors(name, first_id) = from {
+            (name, first_id)
+        } else {
+            let Narrowed { near, passed, rest } = self.narrow(matcher, possible, gauge)?;
+            // The rest of the segment is probably like this part, but for the first results.
+            let lookups =
+                near.count().saturating_sub(2 * gauge.nearest) * possible.count() / passed;
+            if lookups * ROWS_PER_LOOKUP <= matcher.reader.segment().live() {
+                let portion = self.measure_by_ids(segment, &near)?;
+                let next = portion.next.or(rest.map(|id| Resume::AtId(id as u32)));
+                return Ok(Portion { next, ..portion });
+            }
+            (vector_row(field, batches.start, &[]), possible.ids().next().valid()? as u32)
         };
-        self.measure_by_rows(&segment.matcher, possible, *index, &start[..]..&end[..], gauge)
+        let end = vector_row(field, batches.end, &[]);
+        let (distances, rest) =
+            self.measure_by_rows(matcher, possible, *index, &start[..]..&end[..], gauge)?;
+        let next = rest.map(|name| Resume::AtVectors(name, first_id));
+        Ok(portion_of(possible, distances, next, false))
     }
 
     fn gauge(&self) -> Option<Gauge> {
         let query = &self.run.search.query;
         if let (Some(nearest), Goal::Hits(_)) = (query.nearest, &self.goal) {
-            return Some(Gauge { distance: nearest.distance, radius: None });
+            return Some(Gauge {
+                distance: nearest.distance,
+                radius: None,
+                nearest: nearest.count,
+            });
         }
         let (distance, radius) = query.required_range()?;
-        Some(Gauge { distance, radius: Some(radius) })
+        Some(Gauge { distance, radius: Some(radius), nearest: 0 })
     }
 
     fn measure_by_ids(&self, segment: &Opened, possible: &Bitmap) -> Result<Portion, Stop> {
@@ -78,6 +97,7 @@ impl Collector<'_, '_> {
         Ok(portion_of(possible, distances, next, is_divisible))
     }
 
+    /// Also returns the name at which it should continue.
     fn measure_by_rows(
         &self,
         matcher: &Matcher,
@@ -85,10 +105,10 @@ impl Collector<'_, '_> {
         index: IndexRows,
         names: Range<&[u8]>,
         gauge: Gauge,
-    ) -> Result<Portion, Stop> {
+    ) -> Result<(Distances, Option<Vec<u8>>), Stop> {
         let (search, meter) = (self.run.search, self.run.meter);
         let ids_max = match gauge.radius {
-            None => self.ranking.capacity().max(NEAR_IDS_MIN),
+            None => gauge.nearest.max(NEAR_IDS_MIN),
             Some(_) => usize::MAX,
         };
         let ids_max = ids_max.min(self.portion_max());
@@ -112,7 +132,9 @@ impl Collector<'_, '_> {
                 if self.is_within_horizon(&own, key) {
                     distances.insert(id, own);
                     // The step cannot end within this portion, so it may read only one document.
-                    if self.needs_document_to_sort(matcher, id)? {
+                    if self.needs_document_to_sort(matcher, id)?
+                        || self.needs_document_for_row(matcher, id)?
+                    {
                         return Ok(true);
                     }
                 }
@@ -123,15 +145,15 @@ impl Collector<'_, '_> {
         index.scan(names, &mut |name, packed| {
             end = match visit(name, packed) {
                 Ok(false) => return ControlFlow::Continue(()),
-                Ok(true) => Ok(Some(Resume::AtVectors([name, &[0]].concat()))),
+                Ok(true) => Ok(Some([name, &[0]].concat())),
                 Err(stop) => Err::<_, Stop>(stop),
             };
             ControlFlow::Break(())
         })?;
-        Ok(portion_of(possible, distances, end?, false))
+        Ok((distances, end?))
     }
 
-    fn distances_of(
+    pub(super) fn distances_of(
         &self,
         matcher: &Matcher,
         id: usize,

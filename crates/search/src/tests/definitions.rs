@@ -48,7 +48,7 @@ fn refused_definition_names_the_cause() {
         ("ON JSON SCHEMA $[ AS a TAG", "field `a`: invalid JSON path"),
         ("SCHEMA v VECTOR FLAT 2 DIM 3", "needs TYPE, DIM and DISTANCE_METRIC"),
         ("SCHEMA v VECTOR SVS-VAMANA 0", "SVS-VAMANA is not supported"),
-        (&vector("TYPE FLOAT16 DIM 3 DISTANCE_METRIC L2"), "FLOAT16 is not supported"),
+        (&vector("TYPE INT4 DIM 3 DISTANCE_METRIC L2"), "INT4 is not supported"),
         (&vector("TYPE FLOAT32 DIM 0 DISTANCE_METRIC L2"), "invalid DIM"),
         (&vector("TYPE FLOAT32 DIM 32769 DISTANCE_METRIC L2"), "limit of 32768 dimensions"),
         (&format!("PREFIX 65 {}SCHEMA a TAG", "p ".repeat(65)), "limit of 64 prefixes"),

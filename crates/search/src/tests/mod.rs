@@ -1,5 +1,6 @@
 //! Runs searches on shards in memory, with the same steps as the client's node.
 
+mod aggregations;
 mod definitions;
 mod dialects;
 mod generated;
@@ -7,6 +8,7 @@ mod limits;
 mod matching;
 mod results;
 mod steps;
+mod vectors;
 
 use crate::testing::MemoryShard;
 use crate::{

@@ -45,7 +45,11 @@ fn is_first_scan(task: &Task) -> bool {
         Output::Hits(sums) | Output::Ranked { statistics: Some(sums), .. } => {
             *sums == Statistics::default()
         }
-        Output::Statistics | Output::Counts | Output::Ranked { statistics: None, .. } => true,
+        Output::Rows { statistics, .. } => *statistics == Statistics::default(),
+        Output::Statistics
+        | Output::Counts
+        | Output::Tags(_)
+        | Output::Ranked { statistics: None, .. } => true,
     }
 }
 

@@ -119,8 +119,8 @@ async fn search(
     let timeout = seconds(10);
     let searcher = Searcher { node, admission, result_bytes_max: 1 << 20, timeout, rng: &rng };
     let found = async {
-        let (index, words) = (searcher.load(Space::DEFAULT, "i".into()).await?, words(line));
-        searcher.search(&index, &words, &searcher.parse(&index, &words)?, Versions::Needless).await
+        let index = searcher.load(Space::DEFAULT, "i".into()).await?;
+        searcher.search(&index, &searcher.parse(&index, words(line))?, Versions::Needless).await
     };
     found.await.map(|results| results.total).map_err(|error| match error {
         Error::Failed(failure) => failure.detail,

@@ -28,6 +28,10 @@ pub(crate) struct SearchArgs {
     /// words, 'a | b' one of them, and '-a' excludes one [default: all keys].
     #[arg(allow_hyphen_values = true, value_parser = parse_query)]
     query: Option<String>,
+    /// Find the keys with any word of this text, which has no syntax. With --vector, fuse both
+    /// rankings.
+    #[arg(long, allow_hyphen_values = true)]
+    text: Option<String>,
     /// Print at most this many results.
     #[arg(long, value_name = "N", default_value_t = 10)]
     limit: u64,
@@ -44,6 +48,12 @@ pub(crate) struct SearchArgs {
     /// The field of the vector, if the index has several.
     #[arg(long, value_name = "FIELD", requires = "vector")]
     vector_field: Option<String>,
+    /// Also count the values of these tag fields among all matches.
+    #[arg(long, value_name = "FIELD,FIELD", value_delimiter = ',')]
+    facet: Vec<String>,
+    /// Print at most this many values of each facet [default: 10].
+    #[arg(long, value_name = "N", requires = "facet")]
+    facet_limit: Option<u64>,
     /// Print no documents or hashes.
     #[arg(long)]
     keys_only: bool,
@@ -81,11 +91,17 @@ impl SearchArgs {
             ("keys_only", json!(self.keys_only)),
             ("vector", json!(self.vector)),
             ("vector_field", json!(self.vector_field)),
+            ("text", json!(self.text)),
+            ("facet", json!(Some(&self.facet).filter(|names| !names.is_empty()))),
+            ("facet_limit", json!(self.facet_limit)),
         ];
         let given = parameters.into_iter().filter(|(_, value)| !value.is_null());
         let given = Map::from_iter(given.map(|(name, value)| (name.to_owned(), value)));
         let pair = |(name, value): (&String, &Value)| {
-            let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+            let items = value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice);
+            let text_of =
+                |item: &Value| item.as_str().map_or_else(|| item.to_string(), str::to_owned);
+            let text = Vec::from_iter(items.iter().map(text_of)).join(",");
             format!("{name}={}", encode_segment(text.as_bytes()))
         };
         let query = Vec::from_iter(given.iter().map(pair)).join("&");
@@ -108,6 +124,10 @@ impl SearchArgs {
             }
         } else if shown > 0 {
             print_text(&table(&results.rows(&self.columns)))?;
+        }
+        for (position, rows) in results.facets().enumerate() {
+            let gap = if position > 0 || shown > 0 { "\n" } else { "" };
+            print_text(&format!("{gap}{}", table(&rows)))?;
         }
         if results.total == 0 {
             warn("no matches");

@@ -8,7 +8,7 @@ use flotilla_api::printable;
 use serde::de::{MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 /// The column of a document that is not an object.
@@ -17,6 +17,8 @@ const WHOLE: &str = "$";
 pub(super) struct Results<'a> {
     pub(super) total: u64,
     found: Vec<Found<'a>>,
+    /// By their fields: the values with their counts.
+    facets: BTreeMap<String, Vec<Members<'a>>>,
 }
 
 struct Found<'a> {
@@ -39,9 +41,11 @@ impl<'a> Results<'a> {
             total: u64,
             #[serde(borrow)]
             results: Vec<Members<'a>>,
+            #[serde(borrow, default)]
+            facets: BTreeMap<String, Vec<Members<'a>>>,
         }
-        let Body { total, results } = serde_json::from_slice(body)?;
-        Ok(Results { total, found: results.iter().map(Found::of).collect() })
+        let Body { total, results, facets } = serde_json::from_slice(body)?;
+        Ok(Results { total, found: results.iter().map(Found::of).collect(), facets })
     }
 
     pub(super) fn count(&self) -> u64 {
@@ -65,6 +69,16 @@ impl<'a> Results<'a> {
         self.rows_with(names, short_cell)
     }
 
+    /// For each, the header and a row for each value.
+    pub(super) fn facets(&self) -> impl Iterator<Item = Vec<Vec<String>>> {
+        let row =
+            |value: &Members| vec![value.name("value"), value.get("count").map_or_default(text_of)];
+        self.facets.iter().map(move |(field, values)| {
+            let header = vec![field.clone(), "COUNT".to_owned()];
+            [header].into_iter().chain(values.iter().map(row)).collect()
+        })
+    }
+
     fn rows_with(&self, names: &[String], cell: fn(&str) -> String) -> Vec<Vec<String>> {
         let mut header = vec!["KEY".to_owned()];
         if self.found.iter().any(|one| one.distance.is_some()) {
@@ -84,15 +98,11 @@ impl<'a> Results<'a> {
 
 impl<'a> Found<'a> {
     fn of(result: &Members<'a>) -> Found<'a> {
-        let key = match result.get("key") {
-            Some(key) => text_of(key).into_bytes(),
-            None => result.get("key_b64").map_or_default(decode),
-        };
         let members_of =
             |value| Members::of(value).unwrap_or_else(|| Members(vec![(WHOLE.to_owned(), value)]));
         let content = result.get("document").or_else(|| result.get("hash"));
         Found {
-            key: printable::escape(&key),
+            key: result.name("key"),
             distance: result.get("distance"),
             members: content.map_or_default(members_of),
             binary: result.get("hash_b64").map_or_default(members_of),
@@ -128,6 +138,14 @@ impl<'a> Members<'a> {
 
     fn get(&self, name: &str) -> Option<&'a RawValue> {
         self.0.iter().find(|(own, _)| own == name).map(|(_, value)| *value)
+    }
+
+    /// A member with any bytes, which are in base64 unless they are text.
+    fn name(&self, member: &str) -> String {
+        printable::escape(&match self.get(member) {
+            Some(text) => text_of(text).into_bytes(),
+            None => self.get(&format!("{member}_b64")).map_or_default(decode),
+        })
     }
 
     /// A dot reaches into an object, unless a member has the whole name.

@@ -45,12 +45,17 @@ fn search_prints_json_in_a_pipe() {
         ("--sort price --offset 1 --limit 1", "3 bike:3"),
         ("--vector -1,0.5 --limit 2", "2 bike:3 bike:2"),
         ("fold --vector [-1,0] --vector-field look", "2 bike:2 bike:1"),
+        ("--text light --vector 1,0 --limit 2", "3 bike:3 bike:1"),
         ("nothing", "0"),
         (&long, "1 bike:3"),
     ] {
         assert_eq!(found(&serde_json::from_str(&search(line)).unwrap()), expected, "{line}");
     }
     assert_eq!(search("--sort price --table --keys-only"), "KEY\nbike:1\nbike:3\nbike:2\n");
+    assert_eq!(
+        search("fold --table --keys-only --facet kind"),
+        "KEY\nbike:1\nbike:2\n\nkind   COUNT\ncity   2\ntrail  1\n"
+    );
 }
 
 #[test]

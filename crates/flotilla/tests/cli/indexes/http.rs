@@ -88,6 +88,49 @@ fn get_and_post_filter_sort_page_and_compare_vectors_on_any_node() {
 }
 
 #[test]
+fn text_has_no_syntax_and_is_fused_with_a_vector_and_facets_count_all_matches() {
+    let cluster = TestCluster::small();
+    cluster.ask("PUT /v1/indexes/bikes", "", BIKES.as_bytes());
+    store_bikes(&cluster);
+    let search = |mut parameters: Value| {
+        parameters["facet"] = json!(["kind"]);
+        let (_, body) = call(&cluster, "POST /v1/indexes/bikes/search", &parameters.to_string());
+        let count = |one: &Value| format!(" {}={}", one["value"].as_str().unwrap(), one["count"]);
+        found(&body) + &String::from_iter(items(&body["facets"]["kind"]).iter().map(count))
+    };
+    for (parameters, expected) in [
+        (json!({"limit": 0}), "3 city=2 road=1 trail=1"),
+        (json!({"q": "fold", "limit": 1, "facet_limit": 1}), "2 bike:1 city=2"),
+        (
+            json!({"text": "-light) | @x:\"folding", "q": "@price>1000"}),
+            "2 bike:3 bike:2 city=1 road=1 trail=1",
+        ),
+        (json!({"text": "the?"}), "0"),
+        (
+            json!({"text": "light", "vector": [1, 0], "limit": 2}),
+            "3 bike:3 bike:1 city=2 road=1 trail=1",
+        ),
+        (
+            json!({"text": "the", "vector": [0, 1], "q": "fold", "offset": 1}),
+            "2 bike:1 city=2 trail=1",
+        ),
+    ] {
+        assert_eq!(search(parameters.clone()), expected, "{parameters}");
+    }
+    let best = &cluster.json("/v1/indexes/bikes/search?text=light&vector=-1,0")["results"][0];
+    assert_eq!((&best["score"], &best["document"]["price"]), (&json!(2.0 / 61.0), &json!(1200)));
+    for (query, expected) in [
+        ("facet=kind,price", "400 bad_query: `price` is not an indexed TAG field"),
+        ("text=a&vector=1,0&sort=price", "400 bad_parameter: both text and vector"),
+    ] {
+        assert_refused(
+            call(&cluster, &format!("GET /v1/indexes/bikes/search?{query}"), ""),
+            expected,
+        );
+    }
+}
+
+#[test]
 fn hashes_have_their_own_fields_and_binary_values_in_base64() {
     let cluster = TestCluster::small();
     let definition = r#"{"type":"hash","prefix":"h","fields":{"t":"tag",

@@ -10,10 +10,11 @@ use flotilla_local_cluster::cluster::Cluster;
 use flotilla_local_cluster::polling::wait_for;
 
 const SHARDS: [u32; 2] = [1, 6];
-const PROGRAMS: [(&str, &str); 5] = [
+const PROGRAMS: [(&str, &str); 6] = [
     ("the guide", "search/guide.py"),
     ("LangGraph's store", "search/langgraph_store.py"),
     ("RedisVL's semantic cache", "search/redisvl_cache.py"),
+    ("RedisVL's aggregations", "search/redisvl_aggregations.py"),
     ("Redis OM", "search/redis_om_models.py"),
     ("Valkey GLIDE", "search/glide_search.py"),
 ];

@@ -1,5 +1,5 @@
-//! The CPU time of an exact search for the nearest vectors, against that of Faiss' flat index. All
-//! vectors fit into the cache, and there is one query at a time.
+//! The CPU time of an exact search for the nearest vectors, against that of Faiss' flat index. There
+//! is one query at a time, after a tenth of the keys have been replaced, and some deleted.
 
 use super::requests::{call, found_numbers, load};
 use super::{indexer, kvrocks};
@@ -21,7 +21,11 @@ use std::time::{Duration, Instant};
 const DIMENSIONS: usize = 384;
 const NEAREST: usize = 10;
 const WARM_UP_SEARCHES: usize = 3;
-const CPU_RATIO_MAX: f64 = 10.0;
+/// The percentage of the keys that pass, and the most CPU time over that of Faiss without a filter.
+const FILTERS: [(u64, f64); 3] = [(100, 0.65), (50, 1.2), (3, 1.0)];
+/// With less memory, the codes do not fit into the cache, and all searches have the second limit.
+const CACHED_MIB_MIN: u64 = 2_048;
+const UNCACHED_RATIO_MAX: f64 = 2.5;
 /// A sum of `f32` may swap two vectors whose distances differ by less than this share.
 const DISTANCE_TOLERANCE: f64 = 1e-5;
 
@@ -31,21 +35,21 @@ struct Form {
     name: &'static str,
     /// The part of `FT.CREATE` between the name of the index and the type of its field.
     definition: &'static str,
-    write: fn(&str, &Vector) -> Vec<u8>,
+    write: fn(u64, &Vector) -> Vec<u8>,
 }
 
 const FORMS: &[Form] = &[
     Form {
         name: "hashes",
-        definition: "ON HASH PREFIX 1 item: SCHEMA v",
-        write: |key, vector| set_hash(key, &float32_bytes(vector)),
+        definition: "ON HASH PREFIX 1 item: SCHEMA p NUMERIC v",
+        write: |number, vector| set_hash(number, &float32_bytes(vector)),
     },
     Form {
         name: "documents",
-        definition: "ON JSON PREFIX 1 item: SCHEMA $.v AS v",
-        write: |key, vector| {
-            let text = format!(r#"{{"v":{vector:?}}}"#);
-            encode_command(&["JSON.SET", key, "$", &text])
+        definition: "ON JSON PREFIX 1 item: SCHEMA $.p AS p NUMERIC $.v AS v",
+        write: |number, vector| {
+            let text = format!(r#"{{"p":{},"v":{vector:?}}}"#, number % 100);
+            encode_command(&["JSON.SET", &key(number), "$", &text])
         },
     },
 ];
@@ -56,6 +60,8 @@ struct Benchmark {
 }
 
 struct Searches {
+    /// Of the keys that pass the filter.
+    percent: u64,
     /// For each query, the numbers of the vectors that it found.
     found: Vec<Vec<u64>>,
     /// The mean for one search.
@@ -83,11 +89,8 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
         log(format!("loading {}", form.name));
         let mut cluster = start(&context.subdirectory(form.name)?).await?;
         let mut part = Report::default();
-        let result = benchmark.measure(context, &cluster, form, &mut part).await;
-        if let (Ok(searches), Some(faiss_ms)) = (&result, faiss_ms) {
-            part.ratio("CPU time over Faiss'", searches.cpu_ms / faiss_ms, ..=CPU_RATIO_MAX);
-        }
-        part.case("results", result.and_then(|searches| benchmark.check(&searches)));
+        let result = benchmark.measure(context, &cluster, form, faiss_ms, &mut part).await;
+        part.case("results", result);
         part.add_faults(cluster.stop());
         report.add_part(form.name, part);
     }
@@ -126,20 +129,39 @@ impl Benchmark {
         context: &RunContext,
         cluster: &Cluster,
         form: &Form,
+        faiss_ms: Option<f64>,
         report: &mut Report,
-    ) -> anyhow::Result<Searches> {
+    ) -> anyhow::Result<String> {
         let options = &context.options;
         let addresses = cluster.redis_addresses();
         let field = format!("VECTOR FLAT 6 TYPE FLOAT32 DIM {DIMENSIONS} DISTANCE_METRIC L2");
         call(addresses[0], &format!("FT.CREATE items {} {field}", form.definition)).await?;
-        let write = |number| (form.write)(&key(number), &self.vectors[number as usize]);
-        load(&addresses, 0..options.keys, write).await?;
-        indexer::catch_up(cluster, options.keys, options.settle_time_max).await?;
-        let processes = cluster.process_ids().into_iter().collect();
-        let searches = self.search(addresses[0], &processes, float32_bytes).await?;
+        // Each tenth key first has another vector, and as many further keys are deleted again.
+        let (keys, changed) = (options.keys, options.keys / 10);
+        let write =
+            |number, vector: u64| (form.write)(number, &self.vectors[(vector % keys) as usize]);
+        let first = |number| write(number, number + u64::from(number % 10 == 0));
+        load(&addresses, 0..keys + changed, first).await?;
+        indexer::catch_up(cluster, keys + changed, options.settle_time_max).await?;
+        load(&addresses, 0..keys.div_ceil(10), |tenth| write(10 * tenth, 10 * tenth)).await?;
+        load(&addresses, keys..keys + changed, |number| encode_command(&["DEL", &key(number)]))
+            .await?;
+        indexer::catch_up(cluster, keys, options.settle_time_max).await?;
         report.figure("shards", cluster.operator().view().await?.shards.len());
-        searches.report(report);
-        Ok(searches)
+
+        let processes = cluster.process_ids().into_iter().collect();
+        for (percent, cached_max) in FILTERS {
+            let searches = self.search(addresses[0], &processes, percent, float32_bytes).await?;
+            self.check(&searches)?;
+            searches.report(report);
+            let is_cached = options.memory_mib >= CACHED_MIB_MIN;
+            let ratio_max = if is_cached { cached_max } else { UNCACHED_RATIO_MAX };
+            if let Some(faiss_ms) = faiss_ms {
+                let name = format!("{percent} % pass: CPU time over Faiss'");
+                report.ratio(&name, searches.cpu_ms / faiss_ms, ..=ratio_max);
+            }
+        }
+        Ok(format!("all {} exact", FILTERS.len() * self.queries.len()))
     }
 
     /// Its only index is an approximate one of `f64`, and slow to build. So it gets only the
@@ -158,15 +180,15 @@ impl Benchmark {
         let mut loaded = 0;
         while loaded < self.vectors.len() && began.elapsed() < context.options.duration {
             let bytes = float64_bytes(&self.vectors[loaded]);
-            client.pipeline(&[set_hash(&key(loaded as u64), &bytes)]).await?;
+            client.pipeline(&[set_hash(loaded as u64, &bytes)]).await?;
             loaded += 1;
         }
         report.figure("vectors in HNSW", format!("{loaded}, loaded in {:.1?}", began.elapsed()));
-        let searches = self.search(address, &server.process_ids(), float64_bytes).await?;
+        let searches = self.search(address, &server.process_ids(), 100, float64_bytes).await?;
         searches.report(report);
         let mut hits = 0;
         for (query, found) in self.queries.iter().zip(&searches.found) {
-            let nearest = nearest(&self.vectors[..loaded], query);
+            let nearest = nearest(&self.vectors[..loaded], 100, query);
             hits += nearest.iter().filter(|number| found.contains(number)).count();
         }
         Ok(format!("{hits} of the {} nearest", NEAREST * self.queries.len()))
@@ -176,10 +198,12 @@ impl Benchmark {
         &self,
         address: SocketAddr,
         processes: &BTreeSet<u32>,
+        percent: u64,
         encode: fn(&Vector) -> Vec<u8>,
     ) -> anyhow::Result<Searches> {
         let mut client = RedisClient::new(address);
-        let knn = format!("*=>[KNN {NEAREST} @v $q]");
+        let filter = if percent == 100 { "*".to_owned() } else { format!("@p:[0 ({percent}]") };
+        let knn = format!("{filter}=>[KNN {NEAREST} @v $q]");
         let mut search = async |query| {
             let bytes = encode(query);
             let words = ["FT.SEARCH", "items", &knn, "PARAMS", "2", "q"].map(str::as_bytes);
@@ -199,36 +223,40 @@ impl Benchmark {
             times_ms.push(began.elapsed().as_secs_f64() * 1e3);
         }
         let cpu_ms = cpu_time().saturating_sub(before).as_secs_f64() * 1e3 / found.len() as f64;
-        Ok(Searches { found, cpu_ms, wall_ms: Summary::of(times_ms) })
+        Ok(Searches { percent, found, cpu_ms, wall_ms: Summary::of(times_ms) })
     }
 
-    fn check(&self, searches: &Searches) -> anyhow::Result<String> {
+    fn check(&self, searches: &Searches) -> anyhow::Result<()> {
         for (query, found) in self.queries.iter().zip(&searches.found) {
-            let expected = nearest(&self.vectors, query);
+            let expected = nearest(&self.vectors, searches.percent, query);
             let distance_of = |number: u64| {
                 self.vectors.get(number as usize).map_or(f64::INFINITY, |v| distance(v, query))
             };
             let is_as_near = |(&found, &expected): (&u64, &u64)| {
                 (distance_of(found) / distance_of(expected) - 1.0).abs() <= DISTANCE_TOLERANCE
             };
-            let is_complete = found.len() == NEAREST && BTreeSet::from_iter(found).len() == NEAREST;
+            let is_complete =
+                found.len() == expected.len() && BTreeSet::from_iter(found).len() == found.len();
             let is_exact = is_complete && found.iter().zip(&expected).all(is_as_near);
             ensure!(is_exact, "a search found {found:?}, not {expected:?}");
         }
-        Ok(format!("all {} exact", searches.found.len()))
+        Ok(())
     }
 }
 
 impl Searches {
     fn report(&self, report: &mut Report) {
-        report.figure("CPU per search, ms", format!("{:.3}", self.cpu_ms));
-        report.figure("time per search, ms", self.wall_ms);
+        let percent = self.percent;
+        report
+            .figure(format!("{percent} % pass: CPU per search, ms"), format!("{:.3}", self.cpu_ms));
+        report.figure(format!("{percent} % pass: time per search, ms"), self.wall_ms);
     }
 }
 
 /// The numbers of the nearest vectors, in order.
-fn nearest(vectors: &[Vector], query: &Vector) -> Vec<u64> {
+fn nearest(vectors: &[Vector], percent: u64, query: &Vector) -> Vec<u64> {
     let mut all = Vec::from_iter(vectors.iter().map(|vector| distance(vector, query)).zip(0..));
+    all.retain(|(_, number)| number % 100 < percent);
     all.sort_by(|left, right| left.0.total_cmp(&right.0));
     all.into_iter().take(NEAREST).map(|(_, number)| number).collect()
 }
@@ -241,8 +269,9 @@ fn key(number: u64) -> String {
     format!("item:{number}")
 }
 
-fn set_hash(key: &str, vector: &[u8]) -> Vec<u8> {
-    encode_command(&[b"HSET", key.as_bytes(), b"v", vector])
+fn set_hash(number: u64, vector: &[u8]) -> Vec<u8> {
+    let (key, percent) = (key(number), (number % 100).to_string());
+    encode_command(&[b"HSET", key.as_bytes(), b"p", percent.as_bytes(), b"v", vector])
 }
 
 fn float32_bytes(vector: &Vector) -> Vec<u8> {

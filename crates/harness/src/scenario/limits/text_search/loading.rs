@@ -16,8 +16,9 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 /// Only the steady writer sets `visits`, and no query reads it.
-const SCHEMA: &str = "SCHEMA name TEXT SORTABLE title TEXT body TEXT section TAG priority TAG \
-                      size NUMERIC SORTABLE place GEO visits NUMERIC";
+const SCHEMA: &str = "SCHEMA name TEXT SORTABLE title TEXT body TEXT section TAG SORTABLE \
+                      priority TAG SORTABLE size NUMERIC SORTABLE place GEO \
+                      visits NUMERIC";
 const LOAD_FIGURE: &str = "CPU per written and indexed document, µs";
 
 pub(super) fn key(number: u64) -> String {

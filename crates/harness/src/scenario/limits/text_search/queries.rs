@@ -27,6 +27,7 @@ pub(super) enum Group {
     Empty,
     BesideRediSearch,
     BesideSqlite,
+    Facets,
 }
 
 pub(super) struct Query {
@@ -42,6 +43,8 @@ pub(super) enum Output {
     /// In descending order of this field.
     Sorted(&'static str),
     Count,
+    /// The most frequent values of this field. The total is the count of the first.
+    Facet(&'static str),
 }
 
 /// The same condition for `FT.SEARCH` and for SQLite.
@@ -111,8 +114,13 @@ const BESIDE_SQLITE: &[Kind] = &[
     ("place", Output::Best, |s| all(&[s.common()]).and(s.circle(2_000.0))),
 ];
 
+const FACETS: &[Kind] = &[
+    ("facet", Output::Facet("section"), |s| all(&[s.common()])),
+    ("facet", Output::Facet("priority"), |s| all(&[s.common()])),
+];
+
 pub(super) fn kinds() -> Vec<&'static str> {
-    let kinds = BESIDE_REDISEARCH.iter().chain(BESIDE_SQLITE).map(|&(kind, ..)| kind);
+    let kinds = BESIDE_REDISEARCH.iter().chain(BESIDE_SQLITE).chain(FACETS).map(|&(kind, ..)| kind);
     BTreeSet::from_iter(kinds).into_iter().collect()
 }
 
@@ -131,6 +139,7 @@ pub(super) fn draw(corpus: &Corpus, seed: u64) -> anyhow::Result<Vec<Query>> {
     add(Group::BesideRediSearch, BESIDE_REDISEARCH, DRAWS_PER_KIND);
     add(Group::BesideSqlite, &[("count", Output::Count, |_| everything())], 1);
     add(Group::BesideSqlite, BESIDE_SQLITE, DRAWS_PER_KIND);
+    add(Group::Facets, FACETS, DRAWS_PER_KIND);
     Ok(queries)
 }
 
@@ -141,6 +150,7 @@ impl Query {
             Output::Best => text.clone(),
             Output::Sorted(field) => format!("{text}, by {field}"),
             Output::Count => format!("{text}, counted"),
+            Output::Facet(field) => format!("{text}, facet {field}"),
         }
     }
 

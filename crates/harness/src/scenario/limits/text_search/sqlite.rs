@@ -131,6 +131,12 @@ fn select(query: &Query) -> String {
     let count = format!("SELECT count(*) FROM {matches};");
     let ids = match (query.output, &condition.fts) {
         (Output::Count, _) => return count,
+        (Output::Facet(field), fts) => {
+            let matches = fts.as_ref().map_or(matches, |fts| joined(fts, "TRUE"));
+            return format!(
+                "SELECT count(*) FROM {matches} GROUP BY {field} ORDER BY 1 DESC LIMIT 1;"
+            );
+        }
         (Output::Best, Some(_)) => format!("{id} FROM {matches} ORDER BY bm25(texts)"),
         (Output::Best, None) => format!("id FROM {matches}"),
         (Output::Sorted(field), Some(fts)) => {

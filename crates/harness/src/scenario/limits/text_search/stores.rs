@@ -53,7 +53,8 @@ impl Store {
             Client::RediSearch(client) => search_redis(client, query, &[]).await?,
             Client::Sqlite(sqlite) => sqlite.search(query)?,
         };
-        let results = if query.output == Output::Count { 0 } else { found.total.min(PAGE) };
+        let has_page = matches!(query.output, Output::Best | Output::Sorted(_));
+        let results = if has_page { found.total.min(PAGE) } else { 0 };
         ensure!(found.results == results, "expected {results} results, got {found:?}");
         Ok(found.total)
     }
@@ -101,6 +102,7 @@ async fn search_redis(
         Output::Best => {}
         Output::Sorted(field) => words.extend(["SORTBY", field, "DESC"]),
         Output::Count => words.extend(["LIMIT", "0", "0"]),
+        Output::Facet(field) => return count_values(client, query, field, options).await,
     }
     words.extend(options);
     let reply = client.call(&words).await?;
@@ -112,17 +114,40 @@ async fn search_redis(
     bail!("a search returned {reply:?}")
 }
 
+async fn count_values(
+    client: &mut RedisClient,
+    query: &Query,
+    field: &str,
+    options: &[&str],
+) -> anyhow::Result<Found> {
+    let steps = format!("GROUPBY 1 @{field} REDUCE COUNT 0 AS n SORTBY 2 @n DESC MAX {PAGE}");
+    let start = ["FT.AGGREGATE", "texts", &query.condition.redis];
+    let reply = client.call(&[&start, options, &Vec::from_iter(steps.split(' '))].concat()).await?;
+    if let Value::Array(rows) = &reply
+        && let Some(Value::Array(first)) = rows.get(1)
+        && let Some(Value::Bulk(count)) = first.last()
+    {
+        return Ok(Found { total: str::from_utf8(count)?.parse()?, results: 0 });
+    }
+    bail!("an aggregation returned {reply:?}")
+}
+
 async fn search_http(client: &mut NodeClient, query: &Query) -> anyhow::Result<Found> {
     let mut request = json!({"q": query.condition.redis});
     match query.output {
         Output::Best => {}
         Output::Sorted(field) => request["sort"] = json!(format!("-{field}")),
         Output::Count => request["limit"] = json!(0),
+        Output::Facet(field) => (request["limit"], request["facet"]) = (json!(0), json!([field])),
     }
     let response =
         client.exchange("POST", "/v1/indexes/texts/search", request.to_string().as_bytes()).await?;
     let body: serde_json::Value = serde_json::from_slice(&response.body)?;
-    let found = body["total"].as_u64().zip(body["results"].as_array());
+    let total = match query.output {
+        Output::Facet(field) => &body["facets"][field][0]["count"],
+        _ => &body["total"],
+    };
+    let found = total.as_u64().zip(body["results"].as_array());
     let (total, results) = found.with_context(|| format!("a search returned {body}"))?;
     Ok(Found { total, results: results.len() as u64 })
 }

@@ -117,7 +117,11 @@ pub(super) fn report(rows: &[Row], report: &mut Report) {
     for row in rows.iter().filter(|row| row.query.group == Group::Empty) {
         report.figure("a search without matches", row.costs());
     }
-    for (group, peer) in [(Group::BesideRediSearch, REDISEARCH), (Group::BesideSqlite, SQLITE)] {
+    for (group, peer) in [
+        (Group::BesideRediSearch, REDISEARCH),
+        (Group::BesideSqlite, SQLITE),
+        (Group::Facets, REDISEARCH),
+    ] {
         let mut rows = Vec::from_iter(rows.iter().filter(|row| row.query.group == group));
         let order = |row: &Row| row.ratio(peer).unwrap_or_else(|| row.flotilla().cpu_ms());
         rows.sort_by(|left, right| order(right).total_cmp(&order(left)));

@@ -7,7 +7,9 @@
 //! | `record` | the value of a key |
 //! | `writer` | the steps that change the index |
 //! | `reader` | the searches, and the checks of their results |
+//! | `aggregations` | the same for pipelines and hybrid searches |
 
+mod aggregations;
 mod reader;
 mod record;
 mod writer;
@@ -47,7 +49,9 @@ struct Index {
 
 pub(super) fn is_expected(error: &Value) -> bool {
     let Value::Error(text) = error else { return false };
-    text.contains("no such index") || text == "Index already exists"
+    text.contains("no such index")
+        || text == "Index already exists"
+        || text.contains("Cursor not found")
 }
 
 pub(super) async fn step(client: &Client) {

@@ -2,7 +2,7 @@
 //! order and its scores must also be those of a single shard with all keys.
 
 use super::record::{Format, Record};
-use super::{Index, KEYS, State, Usage, is_expected};
+use super::{Index, KEYS, State, Usage, aggregations, is_expected};
 use crate::calls::SEARCHES;
 use crate::calls::clients::{Client, Words, key, strings, words};
 use crate::coverage::Capability;
@@ -14,10 +14,10 @@ use flotilla_types::index::IndexId;
 use flotilla_types::{Feature, KeyHead, Space, Stored, Tag, ValueType, Version};
 use std::collections::{BTreeMap, BTreeSet};
 
-type Condition = fn(&Record) -> bool;
+pub(super) type Condition = fn(&Record) -> bool;
 
 /// Each has the same meaning in both dialects.
-const QUERIES: [(&str, Condition); 9] = [
+pub(super) const QUERIES: [(&str, Condition); 9] = [
     ("*", |_| true),
     ("@color:{red}", |record| record.color == Some("red")),
     ("-@color:{red}", |record| record.color != Some("red")),
@@ -45,6 +45,9 @@ pub(super) async fn search(client: &Client, index: &Index) {
     let port = &client.port;
     // Most of the later queries would miss a single key.
     let queries = if index.usage == Usage::Moves { &QUERIES[..3] } else { &QUERIES };
+    if edition_at(client) == Edition::Current && port.below(3) == 0 {
+        return aggregations::aggregate(client, index, queries.len()).await;
+    }
     let (query, condition) = queries[port.below(queries.len() as u64) as usize];
     let order = ORDERS[port.below(ORDERS.len() as u64) as usize];
     let limit = if port.below(4) == 0 { 3 } else { KEYS as usize };
@@ -90,7 +93,7 @@ fn edition_at(client: &Client) -> Edition {
 }
 
 /// The checker `index rows` compares the searches of single shards with the oracle.
-fn rank_in_one_shard(
+pub(super) fn rank_in_one_shard(
     index: &Index,
     state: &State,
     search: Words,
@@ -144,7 +147,8 @@ impl Hit {
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         let strings = strings(content);
         let (pairs, []) = strings.as_chunks() else { return None };
-        let fields = pairs.iter().map(|[field, value]| (text(field), text(value))).collect();
+        let pairs = pairs.iter().filter(|[field, _]| *field != "v");
+        let fields = pairs.map(|[field, value]| (text(field), text(value))).collect();
         Some(Hit { key: text(key), score: text(score).parse().ok()?, fields })
     }
 }

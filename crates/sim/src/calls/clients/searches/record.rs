@@ -6,6 +6,8 @@ use std::collections::BTreeMap;
 const COLORS: [&str; 2] = ["red", "blue"];
 /// The first two have one stem.
 const WORDS: [&str; 5] = ["ant", "ants", "bee", "cat", "dog"];
+/// Some more than the peaks of a code.
+const DIMENSIONS: usize = 6;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Format {
@@ -19,6 +21,8 @@ pub(super) struct Record {
     /// `None`: the field has a word instead, so the index rejects the key.
     pub(super) size: Option<u64>,
     pub(super) words: Vec<&'static str>,
+    /// See [`draw_vector`].
+    pub(super) vector: String,
     /// It is not in the schema.
     note: String,
 }
@@ -26,11 +30,16 @@ pub(super) struct Record {
 impl Format {
     /// The arguments of `FT.CREATE` after the name.
     pub(super) fn definition(self, prefix: &str) -> String {
-        let (kind, [color, size, text]) = match self {
-            Format::Hash => ("HASH", ["color", "size", "text"]),
-            Format::Json => ("JSON", ["$.color AS color", "$.size AS size", "$.text AS text"]),
+        let (kind, [color, size, text, v]) = match self {
+            Format::Hash => ("HASH", ["color", "size", "text", "v"]),
+            Format::Json => {
+                ("JSON", ["$.color AS color", "$.size AS size", "$.text AS text", "$.v AS v"])
+            }
         };
-        format!("ON {kind} PREFIX 1 {prefix} SCHEMA {color} TAG {size} NUMERIC {text} TEXT")
+        let vector = format!("{v} VECTOR FLAT 6 TYPE FLOAT32 DIM {DIMENSIONS} DISTANCE_METRIC L2");
+        format!(
+            "ON {kind} PREFIX 1 {prefix} SCHEMA {color} TAG {size} NUMERIC {text} TEXT {vector}"
+        )
     }
 
     /// The option of `FT.SEARCH` with which it returns [`Record::fields`].
@@ -42,6 +51,15 @@ impl Format {
     }
 }
 
+/// Packed numbers from 12 to 16, whose bytes are a word.
+pub(super) fn draw_vector(port: &Port) -> String {
+    (0..DIMENSIONS).flat_map(|_| ['0', '0', char::from(b'a' + port.below(4) as u8), 'A']).collect()
+}
+
+pub(super) fn numbers_of(vector: &str) -> impl Iterator<Item = f64> {
+    vector.as_bytes().as_chunks().0.iter().map(|bytes| f32::from_le_bytes(*bytes).into())
+}
+
 impl Record {
     pub(super) fn draw(port: &Port, number: usize) -> Record {
         let pick = |all: &[&'static str]| all[port.below(all.len() as u64) as usize];
@@ -49,6 +67,7 @@ impl Record {
             color: Some(pick(&COLORS)),
             size: (port.below(16) > 0).then(|| port.below(10)),
             words: (0..=port.below(4)).map(|_| pick(&WORDS)).collect(),
+            vector: draw_vector(port),
             // A hash with the long one has pages.
             note: number.to_string().repeat(if port.below(3) == 0 { 130 } else { 1 }),
         }
@@ -73,7 +92,9 @@ impl Record {
             let quote = if name == "size" && self.size.is_some() { "" } else { "\"" };
             format!("\"{name}\":{quote}{value}{quote}")
         };
-        format!("{{{}}}", Vec::from_iter(self.fields().into_iter().map(member)).join(","))
+        let members = Vec::from_iter(self.fields().into_iter().map(member)).join(",");
+        let numbers = Vec::from_iter(numbers_of(&self.vector).map(|number| number.to_string()));
+        format!("{{{members},\"v\":[{}]}}", numbers.join(","))
     }
 
     pub(super) fn store_command(&self, format: Format, key: &str) -> String {
@@ -81,7 +102,7 @@ impl Record {
             Format::Json => format!("JSON.SET {key} $ {}", self.to_json()),
             Format::Hash => {
                 let pairs = self.fields().into_iter().flat_map(<[String; 2]>::from);
-                format!("HSET {key} {}", Vec::from_iter(pairs).join(" "))
+                format!("HSET {key} {} v {}", Vec::from_iter(pairs).join(" "), self.vector)
             }
         }
     }

@@ -1,4 +1,9 @@
-//! A shard in memory with one index, for tests and fuzz targets.
+//! A shard in memory with one index, for tests and fuzz targets. `cluster` runs aggregations on
+//! several.
+
+mod cluster;
+
+pub use cluster::MemoryCluster;
 
 use crate::{Definition, IndexVisitor, Listing, Rows, Scale, Unreadable, Work, next_updates};
 use bytes::Bytes;

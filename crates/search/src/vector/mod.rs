@@ -1,9 +1,17 @@
-//! Vectors, and the distances between them.
+//! Vectors, and the distances between them. `precision` has the types of their numbers, and `code`
+//! a shorter form that bounds those distances.
+
+mod code;
+mod precision;
+
+pub(crate) use code::Probe;
+pub use precision::Precision;
 
 use crate::Error;
 use crate::arguments::{Arguments, invalid, keyword, parse_count};
 use crate::limits::DIMENSIONS_MAX;
 use bytes::Bytes;
+use precision::Visitor;
 
 /// A sum has this many partial sums, on every processor. Otherwise ties would depend on the node.
 const LANES: usize = 16;
@@ -25,12 +33,6 @@ pub(crate) struct QueryVector {
     numbers: Vec<f64>,
     /// Its product with itself.
     square: f64,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Precision {
-    Float32,
-    Float64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,23 +80,18 @@ impl VectorFormat {
     }
 
     pub(crate) fn blob_bytes(&self) -> usize {
-        match self.precision {
-            Precision::Float32 => 4 * self.dimensions,
-            Precision::Float64 => 8 * self.dimensions,
-        }
+        self.precision.bytes() * self.dimensions
     }
 
-    /// As little-endian numbers. `None` unless there is one for each dimension.
+    /// As little-endian numbers. `None` unless there is one for each dimension, and an integer type
+    /// has each.
     pub fn pack(&self, numbers: &[f64]) -> Option<Vec<u8>> {
         if numbers.len() != self.dimensions {
             return None;
         }
-        Some(match self.precision {
-            Precision::Float32 => {
-                numbers.iter().flat_map(|one| (*one as f32).to_le_bytes()).collect()
-            }
-            Precision::Float64 => numbers.iter().flat_map(|one| one.to_le_bytes()).collect(),
-        })
+        let mut packed = Vec::with_capacity(self.blob_bytes());
+        numbers.iter().try_for_each(|number| self.precision.push(*number, &mut packed))?;
+        Some(packed)
     }
 
     /// `None` if the length is wrong.
@@ -102,10 +99,7 @@ impl VectorFormat {
         if packed.len() != self.blob_bytes() {
             return None;
         }
-        let numbers: Vec<f64> = match self.precision {
-            Precision::Float32 => packed.as_chunks().0.iter().map(from_32_bits).collect(),
-            Precision::Float64 => packed.as_chunks().0.iter().map(from_64_bits).collect(),
-        };
+        let numbers = self.precision.unpack(packed);
         let [square, _] = sums_of(self.precision, Metric::InnerProduct, packed, &numbers);
         Some(QueryVector { numbers, square })
     }
@@ -130,29 +124,25 @@ impl VectorFormat {
 /// The processor gets its widest instructions. None of them changes the order of the operations.
 #[multiversion::multiversion(targets("x86_64+avx2"))]
 fn sums_of(precision: Precision, metric: Metric, packed: &[u8], query: &[f64]) -> [f64; 2] {
-    portable_sums(precision, metric, packed, query)
+    precision.visit(packed, Sums { metric, query })
 }
 
-#[inline(always)]
-fn portable_sums(precision: Precision, metric: Metric, packed: &[u8], query: &[f64]) -> [f64; 2] {
-    match precision {
-        Precision::Float32 => sums_by_metric(metric, packed.as_chunks().0, from_32_bits, query),
-        Precision::Float64 => sums_by_metric(metric, packed.as_chunks().0, from_64_bits, query),
-    }
-}
-
-#[inline(always)]
-fn sums_by_metric<T>(
+struct Sums<'a> {
     metric: Metric,
-    own: &[T],
-    read: impl Fn(&T) -> f64,
-    query: &[f64],
-) -> [f64; 2] {
-    let product = |x: &T, y| read(x) * y;
-    match metric {
-        Metric::L2 => [sum(own, query, |x, y| (read(x) - y) * (read(x) - y)), 0.0],
-        Metric::InnerProduct => [sum(own, query, product), 0.0],
-        Metric::Cosine => [sum(own, query, product), sum(own, query, |x, _| read(x) * read(x))],
+    query: &'a [f64],
+}
+
+impl Visitor for Sums<'_> {
+    type Result = [f64; 2];
+
+    #[inline(always)]
+    fn visit<T>(self, own: &[T], read: impl Fn(&T) -> f64) -> [f64; 2] {
+        let (query, product) = (self.query, |x: &T, y| read(x) * y);
+        match self.metric {
+            Metric::L2 => [sum(own, query, |x, y| (read(x) - y) * (read(x) - y)), 0.0],
+            Metric::InnerProduct => [sum(own, query, product), 0.0],
+            Metric::Cosine => [sum(own, query, product), sum(own, query, |x, _| read(x) * read(x))],
+        }
     }
 }
 
@@ -171,45 +161,11 @@ fn sum<T>(a: &[T], b: &[f64], term: impl Fn(&T, f64) -> f64) -> f64 {
     sums.into_iter().chain(rest).sum()
 }
 
-#[inline(always)]
-fn from_32_bits(bytes: &[u8; 4]) -> f64 {
-    f32::from_le_bytes(*bytes).into()
-}
-
-#[inline(always)]
-fn from_64_bits(bytes: &[u8; 8]) -> f64 {
-    f64::from_le_bytes(*bytes)
-}
-
 fn parse_dimensions(word: &[u8]) -> Result<usize, Error> {
     match parse_count(word) {
         Some(dimensions @ 1..=DIMENSIONS_MAX) => Ok(dimensions),
         Some(1..) => Err(Error::over_limit("DIM", DIMENSIONS_MAX, "dimensions")),
         _ => Err(invalid("DIM", word, "a whole number from 1")),
-    }
-}
-
-impl Precision {
-    pub fn name(self) -> &'static str {
-        match self {
-            Precision::Float32 => "FLOAT32",
-            Precision::Float64 => "FLOAT64",
-        }
-    }
-
-    pub(crate) fn round(self, number: f64) -> f64 {
-        match self {
-            Precision::Float32 => (number as f32).into(),
-            Precision::Float64 => number,
-        }
-    }
-
-    fn parse(word: &[u8]) -> Result<Precision, Error> {
-        match keyword(word).as_str() {
-            "FLOAT32" => Ok(Precision::Float32),
-            "FLOAT64" => Ok(Precision::Float64),
-            other => Err(Error::unsupported(format!("the vector type {other}"))),
-        }
     }
 }
 
@@ -259,7 +215,7 @@ mod tests {
                         VectorFormat { precision, dimensions, metric, algorithm: "FLAT", tuning };
                     let packed = format.pack(&own).unwrap();
                     let chosen = sums_of(precision, metric, &packed, &query);
-                    assert_eq!(chosen, portable_sums(precision, metric, &packed, &query));
+                    assert_eq!(chosen, precision.visit(&packed, Sums { metric, query: &query }));
                     assert!(metric == Metric::L2 || chosen[0] == reference_sum(&products));
                 }
             }

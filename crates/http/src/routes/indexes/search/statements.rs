@@ -1,0 +1,168 @@
+//! Translates the parameters of a search into those of `FT.SEARCH`.
+
+use super::{DISTANCE, LIMIT_DEFAULT, Parameters, bad_parameter};
+use crate::routes::indexes::problem;
+use bytes::Bytes;
+use flotilla_api::{ErrorCode, Problem};
+use flotilla_search::{Kind, Schema, Statement, VectorFormat};
+use flotilla_searcher::{Facets, Index, Ranked, Searcher};
+use flotilla_types::ValueType;
+use std::ops::Range;
+use std::time::Duration;
+
+/// A hybrid search fuses at least so many results of each ranking.
+const WINDOW_MIN: usize = 100;
+
+pub(super) struct Translator<'a> {
+    pub(super) parameters: &'a Parameters,
+    pub(super) searcher: &'a Searcher<'a>,
+    pub(super) index: &'a Index,
+    pub(super) timeout: Duration,
+}
+
+/// A query, and the names and values of its `PARAMS`.
+struct QueryText(Bytes, Vec<Bytes>);
+
+impl<'a> Translator<'a> {
+    pub(super) fn ranking(&self) -> Result<Ranked<'a>, Problem> {
+        let (parameters, schema) = (self.parameters, &self.index.schema);
+        let offset = parameters.offset.unwrap_or(0);
+        let page = offset..offset.saturating_add(parameters.limit.unwrap_or(LIMIT_DEFAULT));
+        let mut options = self.order(offset)?;
+        options.extend((parameters.keys_only == Some(true)).then(|| "NOCONTENT".into()));
+        let Some(numbers) = &parameters.vector else {
+            if parameters.vector_field.is_some() {
+                return Err(bad_parameter("vector_field needs a vector"));
+            }
+            return Ok(Ranked::One(self.statement(self.by_text(), page, &options)?));
+        };
+        let (field, format) = parameters.vector_field(schema)?;
+        let by_vector =
+            |count| Ok::<_, Problem>(self.by_vector(field, pack(numbers, format)?, count));
+        if !parameters.is_hybrid() {
+            return Ok(Ranked::One(self.statement(by_vector(page.end)?, page, &options)?));
+        }
+        self.searcher.check_level("a hybrid search").map_err(problem)?;
+        let window = page.end.max(WINDOW_MIN);
+        let first_keys = |query| self.statement(query, 0..window, &["NOCONTENT".into()]);
+        Ok(Ranked::Fused {
+            both: Box::new([first_keys(self.by_text())?, first_keys(by_vector(window)?)?]),
+            metric: format.metric,
+            content: self.statement(QueryText("*".into(), Vec::new()), page.clone(), &options)?,
+            page,
+        })
+    }
+
+    /// A vector only ranks the keys, and beside one, so does the text.
+    pub(super) fn facets(&self) -> Result<Option<Facets<'a>>, Problem> {
+        if self.parameters.facet.is_empty() {
+            return Ok(None);
+        }
+        self.searcher.check_level("a facet").map_err(problem)?;
+        let field_of = |name: &String| self.index.schema.tag_field(name.as_bytes());
+        let fields = self.parameters.facet.iter().map(field_of).collect::<Result<_, _>>();
+        let query = if self.parameters.is_hybrid() { self.by_filter() } else { self.by_text() };
+        let statement = self.statement(query, 0..0, &[])?;
+        Ok(Some(Facets { statement, fields: fields.map_err(|error| problem(error.into()))? }))
+    }
+
+    fn order(&self, offset: usize) -> Result<Vec<Bytes>, Problem> {
+        let parameters = self.parameters;
+        let Some((field, direction)) = parameters.order() else {
+            return Ok(Vec::from_iter(parameters.is_by_score().then(|| "WITHSCORES".into())));
+        };
+        if parameters.is_hybrid() {
+            return Err(bad_parameter("sort does not work with both text and vector"));
+        }
+        if parameters.vector.is_some() && offset > 0 {
+            // Each page would sort another set of neighbors.
+            return Err(bad_parameter("offset does not work with both vector and sort"));
+        }
+        if field == "$" && self.index.schema.value_type == ValueType::Json {
+            // Its value would replace the document, which has this name in the content.
+            return Err(bad_parameter(r#"cannot sort by a field named "$""#));
+        }
+        Ok(vec!["SORTBY".into(), format!("@{field}").into(), direction.into()])
+    }
+
+    fn filter(&self) -> Option<&str> {
+        self.parameters.q.as_deref().map(str::trim).filter(|text| !["", "*"].contains(text))
+    }
+
+    fn by_filter(&self) -> QueryText {
+        QueryText(self.filter().unwrap_or("*").to_owned().into(), Vec::new())
+    }
+
+    /// The words are parameters, so no character of the text has a meaning.
+    fn by_text(&self) -> QueryText {
+        let Some(text) = self.parameters.text() else { return self.by_filter() };
+        let (mut names, mut pairs) = (Vec::new(), Vec::new());
+        for (position, word) in self.index.schema.words_of(text.as_bytes()).into_iter().enumerate()
+        {
+            names.push(format!("$w{position}"));
+            pairs.extend([format!("w{position}").into(), word.into()]);
+        }
+        let any = if names.is_empty() { "-*".to_owned() } else { names.join("|") };
+        let query = self.filter().map_or(any.clone(), |filter| format!("({filter}) ({any})"));
+        QueryText(query.into(), pairs)
+    }
+
+    fn by_vector(&self, field: &[u8], packed: Vec<u8>, count: usize) -> QueryText {
+        let filter = self.filter().map_or("*".to_owned(), |text| format!("({text})"));
+        let start = format!("{filter}=>[KNN {count} @");
+        let escaped: Vec<u8> = field.iter().flat_map(|byte| [b'\\', *byte]).collect();
+        let end = format!(" $vector AS {DISTANCE}]");
+        let query = [start.as_bytes(), &escaped, end.as_bytes()].concat();
+        QueryText(query.into(), vec!["vector".into(), packed.into()])
+    }
+
+    fn statement(
+        &self,
+        QueryText(query, pairs): QueryText,
+        page: Range<usize>,
+        options: &[Bytes],
+    ) -> Result<Statement<'a>, Problem> {
+        let ms = self.timeout.as_millis().max(1);
+        let shared = format!("LIMIT {} {} TIMEOUT {ms} DIALECT 2", page.start, page.len());
+        let mut words = vec![query];
+        words.extend(shared.split(' ').map(|word| Bytes::from(word.to_owned())));
+        words.extend_from_slice(options);
+        if !pairs.is_empty() {
+            words.extend(["PARAMS".into(), pairs.len().to_string().into()]);
+            words.extend(pairs);
+        }
+        self.searcher.parse(self.index, words).map_err(problem)
+    }
+}
+
+impl Parameters {
+    fn vector_field<'a>(
+        &self,
+        schema: &'a Schema,
+    ) -> Result<(&'a Bytes, &'a VectorFormat), Problem> {
+        let is_wanted = |name: &Bytes| self.vector_field.as_ref().is_none_or(|own| name == own);
+        let mut fields = schema.fields.iter().filter_map(|field| match &field.kind {
+            Kind::Vector(format) if is_wanted(&field.name) => Some((&field.name, format)),
+            _ => None,
+        });
+        let detail = match (fields.next(), fields.next(), &self.vector_field) {
+            (Some(field), None, _) => return Ok(field),
+            (None, _, Some(name)) => format!("the index has no vector field {name:?}"),
+            (None, _, None) => "the index has no vector field".to_owned(),
+            (Some(_), Some(_), _) => "the index has several vector fields: name one".to_owned(),
+        };
+        Err(Problem::new(ErrorCode::BadQuery, detail))
+    }
+}
+
+fn pack(numbers: &[f64], format: &VectorFormat) -> Result<Vec<u8>, Problem> {
+    format.pack(numbers).ok_or_else(|| {
+        let (count, dimensions) = (numbers.len(), format.dimensions);
+        let detail = if count == dimensions {
+            format!("a number of the vector does not fit into {}", format.precision.name())
+        } else {
+            format!("the vector has {count} numbers, but its field has {dimensions} dimensions")
+        };
+        Problem::new(ErrorCode::BadQuery, detail)
+    })
+}
