@@ -6,7 +6,7 @@
 use crate::Block;
 use crate::sample::{RowId, Sample, id_of};
 use flotilla_protocol::watch::KeyChange;
-use flotilla_search::{Field, Kind, Schema};
+use flotilla_search::{Field, Kind, Schema, VectorFormat};
 use flotilla_types::ValueType;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -60,7 +60,7 @@ pub struct IndexShape {
     has_terms: bool,
     /// Those of numbers and places.
     numeric_fields: u64,
-    has_vectors: bool,
+    vectors: Vec<VectorFormat>,
 }
 
 fn start_of(name: &[u8]) -> Box<[u8]> {
@@ -101,12 +101,16 @@ impl IndexShape {
             Kind::Numeric => schema.value_type == ValueType::Json && selects_many(field),
             Kind::Geo | Kind::Vector(_) => false,
         };
+        let format_of = |field: &Field| match &field.kind {
+            Kind::Vector(format) => Some(format.clone()),
+            _ => None,
+        };
         IndexShape {
             value_type: schema.value_type,
             prefixes: schema.prefixes.iter().map(|prefix| start_of(prefix)).collect(),
             has_terms: schema.fields.iter().any(has_terms),
             numeric_fields: schema.fields.iter().filter(is_numeric).count() as u64,
-            has_vectors: schema.fields.iter().any(|field| matches!(field.kind, Kind::Vector(_))),
+            vectors: schema.fields.iter().filter_map(format_of).collect(),
         }
     }
 
@@ -120,16 +124,21 @@ impl IndexShape {
         if self.has_terms {
             return term_bytes_max(key_bytes, value_bytes);
         }
-        let mut values = self.numeric_fields + u64::from(self.has_vectors);
+        let mut values = self.numeric_fields + self.vectors.len() as u64;
         if self.numeric_fields > 0 {
             // Even a plain path may lead to an array.
             values += document.numbers_in_arrays;
         }
         let vector_bytes = match value_type {
-            _ if !self.has_vectors => 0,
+            _ if self.vectors.is_empty() => 0,
             ValueType::Json => key_bytes + document.numbers_in_arrays * size_of::<f64>() as u64,
             _ => key_bytes + value_bytes,
         };
+        let code_bytes = |format: &VectorFormat| {
+            let in_arrays = document.numbers_in_arrays as usize / format.dimensions;
+            (in_arrays.clamp(1, VectorFormat::CODES_MAX) * format.code_bytes()) as u64
+        };
+        let vector_bytes = vector_bytes + self.vectors.iter().map(code_bytes).sum::<u64>();
         entry_bytes(key_bytes) + (values * VALUE_BYTES + vector_bytes).min(BYTES_PER_KEY_MAX)
     }
 }

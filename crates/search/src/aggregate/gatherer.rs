@@ -85,10 +85,20 @@ impl<'a> Gatherer<'a> {
         self.gathered.count += rows as u64;
     }
 
+    /// Whether it needs only the numbers of equal rows.
+    pub(crate) fn only_counts(&self) -> bool {
+        matches!(&self.stage.end, End::Group(_, reducers) if reducers.iter().all(Reducer::is_count))
+    }
+
     pub(crate) fn add(&mut self, row: Row, meter: &Meter) -> Result<(), Error> {
+        self.add_copies(row, 1, meter)
+    }
+
+    pub(crate) fn add_copies(&mut self, row: Row, copies: u64, meter: &Meter) -> Result<(), Error> {
+        assert!(copies == 1 || self.only_counts());
         let meter = RowMeter::new(meter);
         let Some(mut row) = apply(&self.stage.changes, row, &meter)? else { return Ok(()) };
-        self.gathered.count += 1;
+        self.gathered.count += copies;
         match &self.stage.end {
             End::Arrange(keys, _) => {
                 if !keys.is_empty() {
@@ -98,7 +108,9 @@ impl<'a> Gatherer<'a> {
                 self.keep(row);
                 Ok(())
             }
-            End::Group(slots, reducers) => self.add_to_groups(&row, slots, reducers, &meter),
+            End::Group(slots, reducers) => {
+                self.add_to_groups(&row, copies, slots, reducers, &meter)
+            }
         }
     }
 
@@ -137,6 +149,7 @@ impl<'a> Gatherer<'a> {
     fn add_to_groups(
         &mut self,
         row: &Row,
+        copies: u64,
         slots: &[usize],
         reducers: &[Reducer],
         meter: &RowMeter,
@@ -155,7 +168,7 @@ impl<'a> Gatherer<'a> {
             let values = Vec::from_iter(slots.iter().map(items_of).map(choose));
             meter.pay(values.iter().map(Value::bytes).sum())?;
             let mut states = Vec::with_capacity(reducers.len());
-            for state in reducers.iter().map(|reducer| reducer.state_of(row)) {
+            for state in reducers.iter().map(|reducer| reducer.state_of(row, copies)) {
                 meter.pay(state.bytes())?;
                 states.push(state);
             }

@@ -100,17 +100,21 @@ impl Reducer {
         Ok(Reducer { function, slot: Some(slot_of(property)?) })
     }
 
+    pub(super) fn is_count(&self) -> bool {
+        matches!(self.function, Function::Count)
+    }
+
     pub(super) fn needs_places(&self) -> bool {
         matches!(self.function, Function::First(_) | Function::Sample(_))
     }
 
-    /// That of this row alone.
-    pub(super) fn state_of(&self, row: &Row) -> State {
+    /// That of this row alone. Only `COUNT` takes several copies of it.
+    pub(super) fn state_of(&self, row: &Row, copies: u64) -> State {
         let value = self.slot.and_then(|slot| row.get(slot)).filter(|own| **own != Value::Null);
         let number = || value?.to_number();
         let count_once = |value: &Value| (value.clone(), 1);
         match &self.function {
-            Function::Count => State::Count(1),
+            Function::Count => State::Count(copies),
             Function::Sum | Function::Average | Function::Deviation => {
                 let (mut sum, mut squares) = (Sum::default(), Sum::default());
                 let float = value.and_then(Value::to_float);

@@ -252,6 +252,22 @@ impl<'a> Reader<'a> {
         ids.try_for_each_in(range.clone(), visit).valid()
     }
 
+    /// The distinct cells of these ids in one of the [`Reader::pages_with`] them, each with the
+    /// number of its ids.
+    pub(crate) fn count_cells(
+        &self,
+        column: usize,
+        range: Range<usize>,
+        ids: &Bitmap,
+    ) -> Result<Vec<(Bytes, u64)>, Stop> {
+        let (page, _) = self.page_of(column, range.start)?;
+        let mut counts = vec![0; page.distinct().len()];
+        let count = |id| counts.get_mut(page.code(id - range.start)).map(|count| *count += 1);
+        ids.try_for_each_in(range.clone(), count).valid()?;
+        let used = counts.into_iter().enumerate().filter(|(_, count)| *count > 0);
+        used.map(|(code, count)| Ok((page.distinct().get_shared(code).valid()?, count))).collect()
+    }
+
     /// All ids of each page that has any of these.
     pub(crate) fn pages_with(
         &self,

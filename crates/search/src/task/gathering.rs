@@ -31,20 +31,26 @@ struct RowReader<'r, 'a> {
     columns: Vec<Option<Cells<'r>>>,
 }
 
+fn column_of(source: &Source, run: &Run, matcher: &Matcher) -> Option<usize> {
+    match *source {
+        // The cell of a place lacks its text.
+        Source::Field(field) if run.search.schema.fields[field].kind != Kind::Geo => {
+            matcher.shape.position_of(Column::Field(field))
+        }
+        _ => None,
+    }
+}
+
 impl<'r, 'a> RowReader<'r, 'a> {
     fn new(run: &'r Run<'a>, pipeline: &'r Pipeline, matcher: &'r Matcher<'r>) -> Self {
-        let column_of = |(_, source): &(usize, Source)| match *source {
-            // The cell of a place lacks its text.
-            Source::Field(field) if run.search.schema.fields[field].kind != Kind::Geo => {
-                Some(matcher.reader.cells(matcher.shape.position_of(Column::Field(field))?))
-            }
-            _ => None,
+        let cells_of = |(_, source): &(usize, Source)| {
+            column_of(source, run, matcher).map(|column| matcher.reader.cells(column))
         };
         RowReader {
             run,
             pipeline,
             matcher,
-            columns: pipeline.sources.iter().map(column_of).collect(),
+            columns: pipeline.sources.iter().map(cells_of).collect(),
         }
     }
 
@@ -62,15 +68,10 @@ impl<'r, 'a> RowReader<'r, 'a> {
                     distances.get(*position).copied().flatten().map(Value::of_float)
                 }
                 (Source::Field(field), Some(column)) => {
-                    let cell = column.get(id)?;
-                    match Cell::decode(&cell).valid()? {
-                        Cell::Missing => None,
-                        Cell::Present(bytes) => {
-                            let kind = &self.run.search.schema.fields[*field].kind;
-                            Some(value_of_sort_bytes(cell.slice_ref(bytes), kind).valid()?)
-                        }
-                        Cell::TooLong => return Ok(false),
-                    }
+                    let Some(value) = self.run.value_of_cell(*field, &column.get(id)?)? else {
+                        return Ok(false);
+                    };
+                    value
                 }
                 _ => return Ok(false),
             };
@@ -125,6 +126,52 @@ impl Run<'_> {
         Ok(values)
     }
 
+    /// `None` if only the document has it. The inner one is for a missing value.
+    fn value_of_cell(&self, field: usize, cell: &Bytes) -> Result<Option<Option<Value>>, Stop> {
+        let kind = &self.search.schema.fields[field].kind;
+        Ok(match Cell::decode(cell).valid()? {
+            Cell::Missing => Some(None),
+            Cell::Present(bytes) => {
+                Some(Some(value_of_sort_bytes(cell.slice_ref(bytes), kind).valid()?))
+            }
+            Cell::TooLong => None,
+        })
+    }
+
+    /// If a pipeline only counts the values of one column, a page of it needs one row for each
+    /// distinct value. Returns the id from which the rows are still to add.
+    fn count_values(
+        &self,
+        matcher: &Matcher,
+        ids: &Bitmap,
+        gatherer: &mut Gatherer,
+    ) -> Result<usize, Stop> {
+        let pipeline = self.pipeline.expect("the step has a pipeline");
+        let [(slot, source @ Source::Field(field))] = &pipeline.sources[..] else { return Ok(0) };
+        let is_suitable = gatherer.only_counts() && !self.search.needs_scores();
+        let Some(column) = column_of(source, self, matcher).filter(|_| is_suitable) else {
+            return Ok(0);
+        };
+        for page in matcher.reader.pages_with(column, ids) {
+            let mut rows = Vec::new();
+            for (cell, copies) in matcher.reader.count_cells(column, page.clone(), ids)? {
+                let Some(value) = self.value_of_cell(*field, &cell)? else { return Ok(page.start) };
+                let mut row = Row::default();
+                row.set(*slot, value);
+                rows.push((row, copies));
+            }
+            for (row, copies) in rows {
+                gatherer.add_copies(row, copies, self.meter)?;
+                self.note_gathered(gatherer.bytes())?;
+                self.meter.check()?;
+            }
+            if self.meter.is_spent() {
+                return Ok(page.end);
+            }
+        }
+        Ok(ids.segment_len())
+    }
+
     fn note_gathered(&self, bytes: usize) -> Result<(), Stop> {
         if bytes > GATHERED_BYTES_MAX {
             let subject = "the size of the rows, groups or tags of a few keys";
@@ -152,6 +199,7 @@ impl Collector<'_, '_> {
         let gatherer = self.gatherer.as_mut().expect("the step has a pipeline");
         let (needs_places, takes_first_keys) =
             (gatherer.needs_places(), gatherer.takes_first_keys());
+        ids.keep_from(run.count_values(&segment.matcher, &ids, gatherer)?);
         let mut rows = RowReader::new(run, pipeline, &segment.matcher);
         for (position, id) in ids.ids().enumerate() {
             let place =

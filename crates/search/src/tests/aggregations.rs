@@ -251,6 +251,14 @@ fn groups_and_facets_equal_plain_counts() {
         let line = "w1 APPLY split(@colors) AS c GROUPBY 1 @c REDUCE SUM 1 @price AS s";
         let expected = Vec::from_iter(sums.iter().map(|(tag, sum)| format!("c={tag} s={sum}")));
         assert_eq!(rows_of(&index.tables(line).unwrap()[0]), expected);
+        let mut uses = BTreeMap::<_, u64>::new();
+        records
+            .iter()
+            .flat_map(|(_, tags, _)| tags)
+            .for_each(|tag| *uses.entry(tag).or_default() += 1);
+        let line = "* APPLY split(@colors) AS c GROUPBY 1 @c REDUCE COUNT 0 AS n";
+        let expected = Vec::from_iter(uses.iter().map(|(tag, count)| format!("c={tag} n={count}")));
+        assert_eq!(rows_of(&index.tables(line).unwrap()[0]), expected);
         assert_eq!(index.everywhere(|all| all.count_tags(&words("w1"), "colors").unwrap()), counts);
     }
 }

@@ -17,8 +17,6 @@ const HEAD_BYTES: usize = 16 + 6 * PEAKS;
 const SLACK: f64 = 1e-6;
 /// Beyond these lengths, an `f32` would lose more.
 const LENGTHS: std::ops::Range<f64> = 1e-15..1e15;
-/// Of one key.
-const VECTORS_MAX: usize = 8;
 /// The cell of a key whose vectors each search must read.
 const NO_BOUND: [u8; 1] = [0];
 
@@ -36,14 +34,17 @@ pub(crate) struct Probe {
 }
 
 impl VectorFormat {
-    pub(crate) fn code_bytes(&self) -> usize {
+    /// A key with more vectors in one field has no codes.
+    pub const CODES_MAX: usize = 8;
+
+    pub fn code_bytes(&self) -> usize {
         HEAD_BYTES + self.dimensions.next_multiple_of(LANES)
     }
 
     /// Appends the cell for the vectors of one key. It is the same on all processors.
     pub(crate) fn write_codes(&self, vectors: &[Cow<[u8]>], cell: &mut Vec<u8>) {
         let prepare = |packed: &Cow<[u8]>| prepare(self.metric, self.precision.unpack(packed));
-        let all = (vectors.len() <= VECTORS_MAX).then(|| vectors.iter().map(prepare).collect());
+        let all = (vectors.len() <= Self::CODES_MAX).then(|| vectors.iter().map(prepare).collect());
         match all.flatten() {
             Some::<Vec<_>>(all) => all.into_iter().for_each(|numbers| encode(numbers, cell)),
             None => cell.extend(NO_BOUND),
