@@ -146,6 +146,11 @@ impl<'a> Search<'a> {
         (self.shows_scores || self.order == Order::Score) && !self.page.is_empty()
     }
 
+    /// Whether no part of its query adds to a score.
+    pub(crate) fn only_filters(&self) -> bool {
+        self.scorer != Scorer::Document && self.query.scored_terms(self.edition).next().is_none()
+    }
+
     pub(crate) fn needs_highest_score(&self) -> bool {
         self.scorer == Scorer::Normalized
     }

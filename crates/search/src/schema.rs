@@ -131,10 +131,16 @@ impl Schema {
     /// # Errors
     /// If the name has no such field.
     pub fn tag_field(&self, name: &[u8]) -> Result<u16, Error> {
-        let is_tag = |field: &usize| matches!(self.fields[*field].kind, Kind::Tag { .. });
-        let field = self.position_of(name).filter(is_tag).filter(|at| self.fields[*at].is_indexed);
-        let field = field.and_then(|position| position.try_into().ok());
-        field.ok_or_else(|| Error::new(format!("`{}` is not an indexed TAG field", shown(name))))
+        let is_tag = |field: &Field| matches!(field.kind, Kind::Tag { .. }) && field.is_indexed;
+        let field = self.position_of(name).filter(|position| is_tag(&self.fields[*position]));
+        field.and_then(|position| position.try_into().ok()).ok_or_else(|| {
+            let names =
+                self.fields.iter().filter(|field| is_tag(field)).map(|own| shown(&own.name));
+            let names =
+                Some(Vec::from_iter(names.take(10)).join(", ")).filter(|all| !all.is_empty());
+            let (name, names) = (shown(name), names.as_deref().unwrap_or("none"));
+            Error::new(format!("`{name}` is not an indexed TAG field: the index has {names}"))
+        })
     }
 
     /// The distinct words of a text, as an index has them.

@@ -46,6 +46,10 @@ impl Scorer {
 }
 
 impl Statistics {
+    pub(crate) fn bytes(&self) -> usize {
+        size_of_val(&self.documents_with_term[..])
+    }
+
     pub(crate) fn new(documents: u64, words: u64, documents_with_term: Vec<u64>) -> Statistics {
         Statistics { documents, words, documents_with_term }
     }

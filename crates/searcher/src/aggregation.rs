@@ -64,6 +64,7 @@ impl Searcher<'_> {
             let table = RefCell::new(TableBuilder::new(pipeline, page, self.result_bytes_max));
             let memory = RefCell::new(self.memory()?);
             let note_size = || memory.borrow_mut().raise_to(table.borrow().bytes());
+            let mut statistics = page.and_then(Page::statistics);
             if aggregation.is_ranked() {
                 let chosen = evaluation.choose(views, aggregation, time).await?;
                 let add = |one: &Chosen, values| {
@@ -72,8 +73,11 @@ impl Searcher<'_> {
                 };
                 read_values(views, aggregation, &chosen, add).await?;
             } else {
+                if statistics.is_none() {
+                    statistics = Some(evaluation.statistics(views, statement, time).await?);
+                }
                 let output = Output::Rows {
-                    statistics: evaluation.statistics(views, statement, time).await?,
+                    statistics: statistics.clone().unwrap_or_default(),
                     pipeline: aggregation.text.clone(),
                     window: pipeline.window(page),
                 };
@@ -83,7 +87,7 @@ impl Searcher<'_> {
                 };
                 gather(views, statement, output, time, add).await?;
             }
-            Ok(table.into_inner().finish().map_err(Error::from)?)
+            Ok(table.into_inner().finish(statistics).map_err(Error::from)?)
         };
         evaluation.at_one_moment(work).await
     }

@@ -83,8 +83,16 @@ impl PipelineText {
         same_rows.any(|clause| matches!(clause, Clause::Limit { .. }))
     }
 
+    /// Whether a `LIMIT` or a `MAX` follows the last `GROUPBY`.
+    pub(super) fn ends_with_limit(&self) -> bool {
+        let is_limit = |own: &Clause| {
+            matches!(own, Clause::Limit { .. } | Clause::SortBy { max: Some(_), .. })
+        };
+        self.clauses[self.grouped_clauses()..].iter().any(is_limit)
+    }
+
     /// The number of clauses up to the last `GROUPBY`.
-    pub(super) fn grouped_clauses(&self) -> usize {
+    fn grouped_clauses(&self) -> usize {
         self.clauses.iter().rposition(Clause::is_group).map_or(0, |last| last + 1)
     }
 

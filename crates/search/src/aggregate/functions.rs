@@ -120,14 +120,15 @@ fn map_string(value: &Value, map: fn(&[u8]) -> Vec<u8>) -> Value {
     string(value).map_or(Value::Null, |string| Value::String(map(string).into()))
 }
 
-/// A negative offset or length counts from the end.
+/// A negative offset counts from the end, and a length of -1 reaches it. It copies the part,
+/// because the memory of a row counts only that.
 fn substring(arguments: &[Value]) -> Result<Value, Error> {
     let whole = string(&arguments[0])?;
     let [offset, length] = [to_float(&arguments[1])?, to_float(&arguments[2])?].map(f64::trunc);
     let size = whole.len() as f64;
     let start = (if offset < 0.0 { size + offset } else { offset } as usize).min(whole.len());
-    let end = if length < 0.0 { size + length } else { start as f64 + length } as usize;
-    Ok(Value::String(whole.slice(start..end.clamp(start, whole.len()))))
+    let end = if length < 0.0 { size + length + 1.0 } else { start as f64 + length } as usize;
+    Ok(Value::String(Bytes::copy_from_slice(&whole[start..end.clamp(start, whole.len())])))
 }
 
 fn format(arguments: &[Value]) -> Result<Value, Error> {
@@ -163,7 +164,7 @@ fn split(arguments: &[Value]) -> Result<Value, Error> {
     let item_of = |part: &[u8]| {
         let start = part.iter().position(|byte| !is_cut(byte))?;
         let last = part.iter().rposition(|byte| !is_cut(byte))?;
-        Some(Value::String(whole.slice_ref(&part[start..=last])))
+        Some(Value::String(Bytes::copy_from_slice(&part[start..=last])))
     };
     let items =
         Vec::from_iter(whole.split(separates).filter_map(item_of).take(SPLIT_ITEMS_MAX + 1));
@@ -217,7 +218,7 @@ fn parse_time(text: &[u8], format: &str) -> Option<i64> {
     }
     // Each of these has no effect if the text has that part.
     let _ = (parsed.set_hour(0), parsed.set_minute(0), parsed.set_second(0));
-    if parsed.ordinal().is_none() {
+    if parsed.to_naive_date().is_err() {
         let _ = (parsed.set_month(1), parsed.set_day(1));
     }
     let local = parsed.to_naive_date().ok()?.and_time(parsed.to_naive_time().ok()?);

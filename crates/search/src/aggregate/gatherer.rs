@@ -159,7 +159,13 @@ impl<'a> Gatherer<'a> {
             Some(items) => items,
         };
         let combinations = slots.iter().map(items_of).fold(1, |n, all| all.len().saturating_mul(n));
-        for mut rest in 0..combinations {
+        let mut states = Vec::with_capacity(reducers.len());
+        for reducer in reducers {
+            meter.pay(reducer.input_bytes(row))?;
+            states.push(reducer.state_of(row, copies));
+        }
+        let state_bytes = states.iter().map(State::bytes).sum();
+        for (mut rest, states) in std::iter::repeat_n(states, combinations).enumerate() {
             let choose = |items: &[Value]| {
                 let item = items[rest % items.len()].clone();
                 rest /= items.len();
@@ -167,11 +173,7 @@ impl<'a> Gatherer<'a> {
             };
             let values = Vec::from_iter(slots.iter().map(items_of).map(choose));
             meter.pay(values.iter().map(Value::bytes).sum())?;
-            let mut states = Vec::with_capacity(reducers.len());
-            for state in reducers.iter().map(|reducer| reducer.state_of(row, copies)) {
-                meter.pay(state.bytes())?;
-                states.push(state);
-            }
+            meter.pay(state_bytes)?;
             self.merge_group(values, states, reducers)?;
         }
         Ok(())

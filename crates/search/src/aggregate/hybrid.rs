@@ -107,18 +107,26 @@ impl<'a> Aggregation<'a> {
         if !by_text.search.query.distances.is_empty() {
             return Err(Error::new("the query of SEARCH cannot have a vector: use VSIM"));
         }
+        // Its keys all tie, so the few in the window would gain over the others.
+        if let Fusion::Scores([alpha, _]) = &mut fusion
+            && by_text.search.only_filters()
+        {
+            *alpha = 0.0;
+        }
         let (by_vector, metric) = vector.statement(schema, &options, &shared, window)?;
 
         let pipeline = &mut options.pipeline;
+        let mut loaded = vec!["__key".into()];
+        loaded.extend(fused_name.is_none().then(|| "__score".into()));
         let names = [text_name, vector.score_name, fused_name];
         pipeline.scores.push(("__score".into(), false));
         pipeline
             .scores
             .extend(names.map(|name| (name.clone().unwrap_or_default(), name.is_some())));
         if !pipeline.clauses.iter().any(Clause::is_load) {
-            pipeline.clauses.insert(0, Clause::Load(vec!["__key".into(), "__score".into()]));
+            pipeline.clauses.insert(0, Clause::Load(loaded));
         }
-        if !pipeline.has_limit_after(pipeline.grouped_clauses()) {
+        if !pipeline.ends_with_limit() {
             pipeline.clauses.push(Clause::Limit { offset: 0, count: ROWS_DEFAULT });
         }
         Aggregation::new(words, options, by_text, Some(Hybrid { by_vector, fusion, metric }))

@@ -96,6 +96,9 @@ impl<'a> Aggregation<'a> {
         // A search without a page has no scores.
         let mut statement = with_limit(options.adds_scores.into())?;
         if let Some(nearest) = statement.search.query.nearest {
+            if options.adds_scores && options.cursor.is_some() {
+                return Err(Error::unsupported("WITHCURSOR with both KNN and ADDSCORES"));
+            }
             statement = with_limit(nearest.count)?;
         } else if options.adds_scores && statement.search.needs_highest_score() {
             return Err(Error::unsupported("SCORER BM25STD.NORM with ADDSCORES"));

@@ -108,6 +108,12 @@ impl Reducer {
         matches!(self.function, Function::First(_) | Function::Sample(_))
     }
 
+    /// What [`Reducer::state_of`] reads.
+    pub(super) fn input_bytes(&self, row: &Row) -> usize {
+        let value = self.slot.and_then(|slot| row.get(slot));
+        value.map_or(0, Value::bytes) + if self.needs_places() { row.place.bytes() } else { 0 }
+    }
+
     /// That of this row alone. Only `COUNT` takes several copies of it.
     pub(super) fn state_of(&self, row: &Row, copies: u64) -> State {
         let value = self.slot.and_then(|slot| row.get(slot)).filter(|own| **own != Value::Null);

@@ -5,9 +5,9 @@ use super::expression::RowMeter;
 use super::gatherer::{Gathered, Gatherer, Window, apply};
 use super::pipeline::{End, Name, Pipeline};
 use super::value::{Place, Rank, Row, Value};
-use crate::Error;
 use crate::limits::TABLE_WORK_MAX;
 use crate::meter::Meter;
+use crate::{Error, Statistics};
 use bytes::Bytes;
 use std::ops::Range;
 
@@ -27,6 +27,8 @@ pub struct Bookmark {
     after: Option<Place>,
     /// How many rows the first stage has had up to that place.
     passed: usize,
+    /// Those of the first read. Otherwise any write would move all scores past the place.
+    statistics: Option<Statistics>,
 }
 
 /// One read of a cursor.
@@ -56,6 +58,7 @@ pub struct TableBuilder<'a> {
 impl Bookmark {
     pub fn bytes(&self) -> usize {
         self.after.as_ref().map_or(0, Place::bytes)
+            + self.statistics.as_ref().map_or(0, Statistics::bytes)
     }
 }
 
@@ -141,9 +144,11 @@ impl<'a> TableBuilder<'a> {
         self.check(self.first.bytes())
     }
 
+    /// `statistics` are those with which the shards have scored the rows.
+    ///
     /// # Errors
     /// If an expression fails, and beyond a limit.
-    pub fn finish(mut self) -> Result<Table, Error> {
+    pub fn finish(mut self, statistics: Option<Statistics>) -> Result<Table, Error> {
         let (pipeline, page) = (self.pipeline, self.page);
         let first = std::mem::replace(&mut self.first, pipeline.gatherer(None));
         let (mut total, mut rows) = first.into_rows();
@@ -189,7 +194,7 @@ impl<'a> TableBuilder<'a> {
             self.check(bytes)?;
             rows.push(pairs);
         }
-        Ok(Table { total, rows, next })
+        Ok(Table { total, rows, next: next.map(|next| Bookmark { statistics, ..next }) })
     }
 
     fn check(&self, bytes: usize) -> Result<(), Error> {
@@ -209,12 +214,21 @@ impl<'a> TableBuilder<'a> {
 }
 
 impl Page {
+    /// `None` for the first read.
+    pub fn statistics(&self) -> Option<Statistics> {
+        self.bookmark.statistics.clone()
+    }
+
     /// Keeps so many rows. Returns the bookmark for the others, if there are any.
     fn end(&self, rows: &mut Vec<Row>, count: usize) -> Option<Bookmark> {
         let has_more = rows.len() > count;
         rows.truncate(count);
         let last = rows.last().filter(|_| has_more)?;
-        Some(Bookmark { after: Some(last.place.clone()), passed: self.bookmark.passed + count })
+        Some(Bookmark {
+            after: Some(last.place.clone()),
+            passed: self.bookmark.passed + count,
+            statistics: None,
+        })
     }
 }
 

@@ -250,8 +250,9 @@ impl Collector<'_, '_> {
         terms.seek(&range.start)?;
         while let Some(own) = terms.term().filter(|own| *own < &range.end[..]) {
             let count = terms.with_list(|list| postings::count_among(list, ids))?.valid()?;
-            if count > 0 {
-                let tag = term::value_of(own);
+            let tag = term::value_of(own);
+            if count > 0 && (!tag.is_empty() || self.run.search.schema.fields[field].indexes_empty)
+            {
                 let sum = self.tags.entry(Bytes::copy_from_slice(tag)).or_default();
                 self.tag_bytes += if *sum == 0 { TAG_BYTES + tag.len() } else { 0 };
                 *sum += count as u64;

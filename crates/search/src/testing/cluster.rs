@@ -55,18 +55,24 @@ impl MemoryCluster<'_> {
         Ok(counts)
     }
 
-    fn table(&self, aggregation: &Aggregation, page: Option<&Page>) -> Result<Table, Error> {
+    /// With a page, it is one read of a cursor.
+    ///
+    /// # Errors
+    /// As in a reply.
+    pub fn table(&self, aggregation: &Aggregation, page: Option<&Page>) -> Result<Table, Error> {
         let Aggregation { statement, hybrid, text, pipeline, .. } = aggregation;
         let mut table = TableBuilder::new(pipeline, page, self.bytes_max);
         if !aggregation.is_ranked() {
-            let (statistics, window) = (self.statistics(statement)?, pipeline.window(page));
+            let statistics =
+                page.and_then(Page::statistics).map_or_else(|| self.statistics(statement), Ok)?;
+            let (kept, window) = (statistics.clone(), pipeline.window(page));
             for answer in
                 self.scan(statement, &Output::Rows { statistics, pipeline: text.clone(), window })?
             {
                 let Answer::Gathered(_, gathered) = answer else { unreachable!("{answer:?}") };
                 table.merge(gathered)?;
             }
-            return table.finish();
+            return table.finish(Some(kept));
         }
         let hits = self.rank(statement)?;
         let chosen = match hybrid {
@@ -86,11 +92,14 @@ impl MemoryCluster<'_> {
                 table.add(one, rows.remove(0))?;
             }
         }
-        table.finish()
+        table.finish(None)
     }
 
     fn statistics(&self, statement: &Statement) -> Result<Statistics, Error> {
         let mut sums = Statistics::default();
+        if !statement.search.needs_statistics() {
+            return Ok(sums);
+        }
         for answer in self.scan(statement, &Output::Statistics)? {
             let Answer::Scanned(scanned) = answer else { unreachable!("{answer:?}") };
             sums.add(&scanned.statistics);

@@ -1,9 +1,9 @@
 //! Pipelines, their expressions and cursors, facets, and hybrid searches.
 
 use super::{Index, blob, text, words};
-use crate::Scale;
-use crate::aggregate::{Table, Value};
+use crate::aggregate::{Aggregation, Bookmark, Page, Table, Value};
 use crate::testing::{MemoryCluster, MemoryShard};
+use crate::{Scale, Schema};
 use flotilla_types::Rng;
 use std::collections::BTreeMap;
 
@@ -144,6 +144,8 @@ fn expressions_have_the_values_of_redis() {
         ("floor(log2(@price)) + ceil(sqrt(2)) + abs(-1)", "11"),
         ("format('%s: %s%%', substr(@name, 4, 4), strlen(@name))", "fold: 16%"),
         ("startswith(@name, 'red') + contains(@name, 'd')", "3"),
+        ("format('%s %s', substr('hello', 1, -1), substr('hello', -3, -2))", "ello ll"),
+        ("timefmt(parsetime('2024 10 3', '%G %V %u'), '%F')", "2024-03-06"),
         ("split('a; b,c', ';,')", "[a,b,c]"),
         ("timefmt(day(1700000000))", "2023-11-14T00:00:00Z"),
         ("parsetime('2024-02-29', '%Y-%m-%d') - month(1709200000)", "2419200"),
@@ -202,6 +204,8 @@ fn hybrid_search_fuses_both_rankings() {
             "COMBINE RRF 2 WINDOW 1 LOAD 1 @brand GROUPBY 0 REDUCE TOLIST 1 @brand AS b",
             "1: b=[Ding,velo]",
         ),
+        ("KNN 2 K 1 COMBINE RRF 2 CONSTANT 0 YIELD_SCORE_AS s LIMIT 0 1", "3: s=1 __key=b"),
+        ("LOAD 1 @price SORTBY 1 @price MAX 2", "5: price=40.5; price=300"),
         ("COMBINE FUNCTION", "COMBINE FUNCTION is not supported"),
         ("FILTER 'a)|(b'", "Syntax error"),
     ] {
@@ -212,6 +216,52 @@ fn hybrid_search_fuses_both_rankings() {
             "{rest}: {found}"
         );
     }
+}
+
+#[test]
+fn text_that_only_filters_adds_nothing_to_a_linear_score() {
+    let line =
+        "SEARCH @brand:{ding} VSIM @v $v COMBINE LINEAR 4 ALPHA 9 BETA 1 LIMIT 0 1 PARAMS 2 v";
+    assert_eq!(shop().aggregate(&format!("{line} {}", blob(&[0.0]))), "5: __score=1 __key=a");
+}
+
+#[test]
+fn reducers_pay_for_the_values_that_they_read() {
+    let command = format!("HSET a name {}", "1".repeat(60_000));
+    let index = Index::of_hashes(SCHEMA, &[&command]);
+    let sums = |count| {
+        let reducers =
+            String::from_iter((0..count).map(|n| format!(" REDUCE MIN 1 @name AS m{n}")));
+        index.tables(&format!("* GROUPBY 0 {reducers}")).map(|tables| tables[0].total)
+    };
+    assert_eq!(sums(3), Ok(1));
+    assert!(sums(600).unwrap_err().contains("the work for one row"));
+}
+
+#[test]
+fn tags_of_an_array_are_counted_from_its_text_and_empty_ones_only_if_they_are_indexed() {
+    let index =
+        Index::of_documents("SCHEMA $.t[*] AS t TAG", &[r#"{"t":["x","y"]}"#, r#"{"t":["y",""]}"#]);
+    let line = r#"* LOAD 3 $.t AS all APPLY 'split(@all, ",", "[]\"")' AS t GROUPBY 1 @t REDUCE COUNT 0 AS n"#;
+    assert_eq!(index.aggregate(line), "2: t=x n=1; t=y n=2");
+    let counts = index.everywhere(|all| all.count_tags(&words("'*'"), "t").unwrap());
+    assert_eq!(counts, [("x".into(), 1), ("y".into(), 2)].into());
+}
+
+#[test]
+fn cursor_by_score_keeps_its_place_when_other_keys_change_the_statistics() {
+    let commands = ["HSET a name 'x y'", "HSET b name 'x y y'", "HSET c name z", "HSET d name z"];
+    let [before, after] = [2, 4].map(|count| Index::of_hashes(SCHEMA, &commands[..count]));
+    let schema = Schema::parse(&before.definition).unwrap();
+    let line = words("x ADDSCORES LOAD 1 @__key SORTBY 2 @__score DESC WITHCURSOR");
+    let aggregation = Aggregation::parse(&schema, &line).unwrap();
+    let read = |Index { shards, definition, .. }: &Index, bookmark| {
+        let cluster = MemoryCluster { shards, definition, bytes_max: 1 << 20 };
+        cluster.table(&aggregation, Some(&Page { bookmark, rows: 1 })).unwrap()
+    };
+    let bookmark = read(&before, Bookmark::default()).next.unwrap();
+    let second = read(&after, bookmark.clone());
+    assert!(rows_of(&second)[0].ends_with("__key=b") && second == read(&before, bookmark));
 }
 
 /// Some tags are too long for their column.

@@ -75,6 +75,7 @@ impl Data {
             match format.precision {
                 Precision::Int8 => f64::from((number * 128.0) as i8),
                 Precision::UInt8 => f64::from((number * 128.0 + 128.0) as u8),
+                Precision::Float16 if number.abs() > 65_504.0 => number * f64::INFINITY,
                 _ => number,
             }
         };
@@ -249,7 +250,9 @@ fn short_types_round_floats_and_refuse_other_numbers_than_theirs() {
     assert_eq!(format("float16").pack(&[1.0, 0.1]).unwrap(), [0x00, 0x3c, 0x66, 0x2e]);
     assert_eq!(format("bfloat16").pack(&[1.0, 0.1]).unwrap(), [0x80, 0x3f, 0xcd, 0x3d]);
     assert_eq!(format("int8").pack(&[-128.0, 127.0]).unwrap(), [0x80, 0x7f]);
-    for (name, number) in [("int8", 128.0), ("int8", 0.5), ("uint8", -1.0), ("uint8", 256.0)] {
+    for (name, number) in
+        [("int8", 128.0), ("int8", 0.5), ("uint8", -1.0), ("uint8", 256.0), ("float16", 7e4)]
+    {
         assert_eq!(format(name).pack(&[0.0, number]), None);
     }
     for name in ["float16", "bfloat16", "int8", "uint8"] {

@@ -83,8 +83,8 @@ impl VectorFormat {
         self.precision.bytes() * self.dimensions
     }
 
-    /// As little-endian numbers. `None` unless there is one for each dimension, and an integer type
-    /// has each.
+    /// As little-endian numbers. `None` unless there is one for each dimension, and each fits
+    /// into the type.
     pub fn pack(&self, numbers: &[f64]) -> Option<Vec<u8>> {
         if numbers.len() != self.dimensions {
             return None;

@@ -66,14 +66,20 @@ impl Precision {
     pub(super) fn parse(word: &[u8]) -> Result<Precision, Error> {
         let name = keyword(word);
         let found = Precision::ALL.into_iter().find(|precision| precision.name() == name);
-        found.ok_or_else(|| Error::unsupported(format!("the vector type {name}")))
+        found.ok_or_else(|| {
+            let all = Precision::ALL.map(Precision::name).join(", ");
+            Error::new(format!("the vector type {name} is not supported: expected one of {all}"))
+        })
     }
 
-    /// A float is rounded. `None` if the type is for integers, and lacks this number.
+    /// A float is rounded. `None` if a short type lacks this integer, or any number of this size.
     pub(super) fn push(self, number: f64, packed: &mut Vec<u8>) -> Option<()> {
         match self {
             Precision::Float32 => packed.extend((number as f32).to_le_bytes()),
             Precision::Float64 => packed.extend(number.to_le_bytes()),
+            Precision::Float16 if f16::from_f64_const(number).is_finite() != number.is_finite() => {
+                return None;
+            }
             // The other conversions of `half` round in a way that depends on the processor.
             Precision::Float16 => packed.extend(f16::from_f64_const(number).to_le_bytes()),
             Precision::BFloat16 => packed.extend(bf16::from_f64_const(number).to_le_bytes()),

@@ -6,6 +6,7 @@ use crate::releases::cluster::{items, send};
 use flotilla_api::http::encode_segment;
 use flotilla_api::redis::Value as Reply;
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 
 fn names(list: &Value) -> Vec<&str> {
     items(&list["indexes"]).iter().map(|one| one["name"].as_str().expect("a name")).collect()
@@ -128,6 +129,21 @@ fn text_has_no_syntax_and_is_fused_with_a_vector_and_facets_count_all_matches() 
             expected,
         );
     }
+}
+
+#[test]
+fn pages_of_a_hybrid_search_belong_to_one_fusion() {
+    let cluster = TestCluster::small();
+    cluster.ask("PUT /v1/indexes/bikes", "", BIKES.as_bytes());
+    let store = |n| format!(r#"JSON.SET bike:{n:03} $ {{"about":"x","look":[{},0]}}"#, 300 - n);
+    select(&cluster, 0).commit((0..300).map(store));
+    let page = |offset| {
+        cluster
+            .json(&format!("/v1/indexes/bikes/search?text=x&vector=0,0&limit=50&offset={offset}"))
+    };
+    let pages = [0, 50, 100, 150, 200].map(page);
+    let keys = pages.iter().flat_map(|page| items(&page["results"])).map(|one| one["key"].as_str());
+    assert_eq!((keys.clone().count(), BTreeSet::from_iter(keys).len()), (200, 200));
 }
 
 #[test]

@@ -4,7 +4,7 @@ use super::{DISTANCE, LIMIT_DEFAULT, Parameters, bad_parameter};
 use crate::routes::indexes::problem;
 use bytes::Bytes;
 use flotilla_api::{ErrorCode, Problem};
-use flotilla_search::{Kind, Schema, Statement, VectorFormat};
+use flotilla_search::{Field, Kind, Schema, Statement, VectorFormat};
 use flotilla_searcher::{Facets, Index, Ranked, Searcher};
 use flotilla_types::ValueType;
 use std::ops::Range;
@@ -28,6 +28,10 @@ impl<'a> Translator<'a> {
         let (parameters, schema) = (self.parameters, &self.index.schema);
         let offset = parameters.offset.unwrap_or(0);
         let page = offset..offset.saturating_add(parameters.limit.unwrap_or(LIMIT_DEFAULT));
+        let is_text = |field: &Field| matches!(field.kind, Kind::Text { .. }) && field.is_indexed;
+        if parameters.text().is_some() && !schema.fields.iter().any(is_text) {
+            return Err(Problem::new(ErrorCode::BadQuery, "the index has no text field"));
+        }
         let mut options = self.order(offset)?;
         options.extend((parameters.keys_only == Some(true)).then(|| "NOCONTENT".into()));
         let Some(numbers) = &parameters.vector else {
@@ -43,7 +47,8 @@ impl<'a> Translator<'a> {
             return Ok(Ranked::One(self.statement(by_vector(page.end)?, page, &options)?));
         }
         self.searcher.check_level("a hybrid search").map_err(problem)?;
-        let window = page.end.max(WINDOW_MIN);
+        // It must not depend on the offset, or each page would be cut from another fusion.
+        let window = page.len().max(WINDOW_MIN);
         let first_keys = |query| self.statement(query, 0..window, &["NOCONTENT".into()]);
         Ok(Ranked::Fused {
             both: Box::new([first_keys(self.by_text())?, first_keys(by_vector(window)?)?]),
