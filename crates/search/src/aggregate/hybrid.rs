@@ -102,7 +102,7 @@ impl<'a> Aggregation<'a> {
 
         let shared = [&["DIALECT".into(), "2".into(), "NOCONTENT".into()], &options.of_search[..]];
         let shared = [&shared.concat()[..], &super::limit(window)].concat();
-        let by_text = [&[text.clone()], &text_options[..], &shared].concat();
+        let by_text = [std::slice::from_ref(text), &text_options[..], &shared].concat();
         let by_text = Statement::parse(schema, by_text)?;
         if !by_text.search.query.distances.is_empty() {
             return Err(Error::new("the query of SEARCH cannot have a vector: use VSIM"));
@@ -203,7 +203,7 @@ impl<'a> VectorPart<'a> {
         };
         let filter = self.filter.cloned().unwrap_or_else(|| "*".into());
         // Alone, it cannot close the parentheses around it.
-        let alone = Statement::parse(schema, [&[filter.clone()], shared].concat())?;
+        let alone = Statement::parse(schema, [std::slice::from_ref(&filter), shared].concat())?;
         if !alone.search.query.distances.is_empty() {
             return Err(Error::new("the FILTER of VSIM cannot have a vector"));
         }

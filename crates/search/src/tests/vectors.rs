@@ -129,7 +129,7 @@ fn shard_of(
         store.run_words(&command);
         let is_deleted = number >= keys && rng.chance(1, 3);
         for (key, stored) in store.rows() {
-            shard.write(key.clone(), Some(stored.clone()).filter(|_| !is_deleted));
+            shard.write(key.clone(), (!is_deleted).then(|| stored.clone()));
         }
         if rng.chance(8, keys) {
             shard.step(Work::All);

@@ -141,8 +141,8 @@ fn each_problem_is_found_with_its_fix_and_nothing_else() {
             |facts| facts.status.nodes[1].plain_links = true,
             &[(
                 "anyone on the network has full access through n2, at least over HTTP",
-                "give clients tokens and https:// URLs, then restart one node at a time without \
-                 --insecure",
+                "give clients tokens or passwords, then restart one node at a time: without \
+                 --insecure if they use TLS, or else with --require-credentials",
             )],
         ),
         (
