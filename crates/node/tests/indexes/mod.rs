@@ -156,8 +156,8 @@ fn search_for_nearest_vectors_reads_few_documents() {
     let shard = indexed(numbered(10_000));
     for query in ["*=>[KNN 5 @v $v]", "(@t:{usual})=>[KNN 5 @v $v]", "@v:[VECTOR_RANGE 900 $v]"] {
         let (_, rows_read) = shard.search(ID, &search_for(query, "NOCONTENT", [500.0; 2]));
-        // The vectors, and the keys of the near ones.
-        assert!((10_000..10_500).contains(&rows_read), "{query}: {rows_read}");
+        // The pages of codes, and the vectors and keys of the near ones.
+        assert!((10..500).contains(&rows_read), "{query}: {rows_read}");
     }
 }
 
@@ -265,7 +265,7 @@ fn check_finds_each_lost_row_of_an_index() {
         relative => relative.and_then(<[u8]>::first) == Some(&(RowKind::Index as u8)),
     };
     let checked = Vec::from_iter((0..rows.len()).filter(|at| is_checked(&rows[*at].0)));
-    assert_eq!(checked.len(), 14);
+    assert_eq!(checked.len(), 15);
     for lost in checked {
         assert!(!findings(&[&rows[..lost], &rows[lost + 1..]].concat()).is_empty(), "{lost}");
     }

@@ -9,9 +9,10 @@ const SIGNS_OF_SIZE: [&str; 7] = ["...", "count", "start", "min", "pattern", "WI
 /// These need one although their usage does not show it.
 const READS_WHOLE_KEY: [&str; 7] =
     ["hgetall", "hkeys", "hvals", "smembers", "copy", "linsert", "getbit"];
-/// The first three only store their count. The others change the server, and use no data.
-const EXEMPT: [&str; 6] =
-    ["xsetid", "xgroup|create", "xgroup|setid", "client|kill", "config|set", "ft.create"];
+/// The first three only store their count. The next change the server, and use no data. The last
+/// repeats an `FT.AGGREGATE`.
+const EXEMPT: [&str; 7] =
+    ["xsetid", "xgroup|create", "xgroup|setid", "client|kill", "config|set", "ft.create", "ft.cursor"];
 /// Lua's `unpack` returns fewer than 8,000 values.
 const SCRIPT_WORDS_MAX: usize = 7_900;
 
