@@ -56,12 +56,13 @@ question = {
     "stopwords": None,
 }
 for query in [
-    HybridQuery(**question, num_results=3, combination_method="RRF"),
     HybridQuery(**question, num_results=3, combination_method="LINEAR"),
     AggregateHybridQuery(**question, num_results=50),
 ]:
     found = [row["title"] for row in index.query(query)]
     assert sorted(found[:3]) == sorted(titles[:3]), (type(query), found)
+by_ranks = HybridQuery(**question | {"text": "papaya"}, combination_method="RRF")
+assert index.query(by_ranks)[0]["title"] == "papaya"
 
 index.update_by_filter(Num("year") >= 10, {"state": "old"}, batch_size=7)
 assert index.query(CountQuery(Tag("state") == "old")) == 33
