@@ -248,7 +248,10 @@ mod tests {
             ("PREFIX 2 x h: SCHEMA a TAG", entry + 499 * 16),
             ("PREFIX 1 j: SCHEMA a TEXT", 0),
             ("SCHEMA a NUMERIC b NUMERIC c TEXT NOINDEX d GEO", entry + 3 * 48),
-            ("SCHEMA a VECTOR FLAT 6 TYPE FLOAT32 DIM 4 DISTANCE_METRIC L2", entry + 48 + 4 + 998 + 56),
+            (
+                "SCHEMA a VECTOR FLAT 6 TYPE FLOAT32 DIM 4 DISTANCE_METRIC L2",
+                entry + 48 + 4 + 998 + 56,
+            ),
             ("ON JSON SCHEMA $.b NUMERIC", entry + 4 * 48),
             ("ON JSON SCHEMA $..a NUMERIC", entry + 11 * 16),
         ] {

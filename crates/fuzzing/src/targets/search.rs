@@ -164,8 +164,8 @@ pub(super) fn pipeline_seeds() -> Vec<Vec<u8>> {
         "* ADDSCORES LOAD 3 $.t AS x GROUPBY 2 @t @g REDUCE STDDEV 1 @n REDUCE QUANTILE 2 @n 0.5 \
          REDUCE FIRST_VALUE 4 @x BY @n DESC REDUCE RANDOM_SAMPLE 2 @w 3 AS s SORTBY 2 @s ASC MAX 4",
         "* LOAD * FILTER @n<5 APPLY @n*2 AS m LIMIT 0 9 WITHCURSOR COUNT 1 MAXIDLE 5",
-        "SEARCH fox YIELD_SCORE_AS a VSIM @v $v KNN 2 K 3 FILTER @n>0 COMBINE LINEAR 4 ALPHA 1 BETA 2 \
-         GROUPBY 1 @t REDUCE TOLIST 1 @a PARAMS 2 v abcd",
+        "SEARCH fox YIELD_SCORE_AS a VSIM @v $v KNN 2 K 3 FILTER @n>0 \
+         COMBINE LINEAR 4 ALPHA 1 BETA 2 GROUPBY 1 @t REDUCE TOLIST 1 @a PARAMS 2 v abcd",
     ];
     seeds.map(|seed| seed.replace(' ', "\n").into()).into()
 }

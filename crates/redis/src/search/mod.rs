@@ -1,6 +1,6 @@
 //! The commands of indexes. `flotilla-searcher` runs them, and `replies` has the forms of
-//! `FT.SEARCH` and `FT.INFO` in both protocols. `aggregations` has the commands with a pipeline, and
-//! `cursors` what a node remembers between their reads.
+//! `FT.SEARCH` and `FT.INFO` in both protocols. `aggregations` has the commands with a pipeline,
+//! and `cursors` what a node remembers between their reads.
 
 mod aggregations;
 mod cursors;

@@ -82,7 +82,8 @@ fn pipelines_run_their_steps_in_order() {
         ("bike GROUPBY 0 REDUCE SUM 1 @price", "1: __generated_aliassumprice=2800"),
         ("nothing GROUPBY 0 REDUCE COUNT 0", "0: "),
         (
-            "@price>0 APPLY split(@colors) AS c GROUPBY 1 @c REDUCE MAX 1 @price AS p SORTBY 2 @p ASC MAX 2 DIALECT 2",
+            "@price>0 APPLY split(@colors) AS c GROUPBY 1 @c REDUCE MAX 1 @price AS p \
+             SORTBY 2 @p ASC MAX 2 DIALECT 2",
             "4: c=Red p=500; c=black p=500",
         ),
         (
@@ -193,11 +194,13 @@ fn hybrid_search_fuses_both_rankings() {
     for (rest, expected) in [
         (
             "KNN 2 K 3 COMBINE RRF 2 CONSTANT 1",
-            "4: __score=0.583333333333 __key=c; __score=0.5 __key=b; __score=0.5 __key=e; __score=0.333333333333 __key=d",
+            "4: __score=0.583333333333 __key=c; __score=0.5 __key=b; __score=0.5 __key=e; \
+             __score=0.333333333333 __key=d",
         ),
         ("KNN 2 K 1 FILTER @colors:{red} LOAD 1 @__key", "3: __key=b; __key=d; __key=c"),
         (
-            "RANGE 2 RADIUS 1 YIELD_SCORE_AS s COMBINE LINEAR 4 ALPHA 0 BETA 2 LOAD 2 @__key @__score LIMIT 0 2",
+            "RANGE 2 RADIUS 1 YIELD_SCORE_AS s COMBINE LINEAR 4 ALPHA 0 BETA 2 \
+             LOAD 2 @__key @__score LIMIT 0 2",
             "4: __score=2 s=1 __key=e; __score=1 s=0.5 __key=d",
         ),
         (
@@ -242,7 +245,8 @@ fn reducers_pay_for_the_values_that_they_read() {
 fn tags_of_an_array_are_counted_from_its_text_and_empty_ones_only_if_they_are_indexed() {
     let index =
         Index::of_documents("SCHEMA $.t[*] AS t TAG", &[r#"{"t":["x","y"]}"#, r#"{"t":["y",""]}"#]);
-    let line = r#"* LOAD 3 $.t AS all APPLY 'split(@all, ",", "[]\"")' AS t GROUPBY 1 @t REDUCE COUNT 0 AS n"#;
+    let split = r#"LOAD 3 $.t AS all APPLY 'split(@all, ",", "[]\"")' AS t"#;
+    let line = &format!("* {split} GROUPBY 1 @t REDUCE COUNT 0 AS n");
     assert_eq!(index.aggregate(line), "2: t=x n=1; t=y n=2");
     let counts = index.everywhere(|all| all.count_tags(&words("'*'"), "t").unwrap());
     assert_eq!(counts, [("x".into(), 1), ("y".into(), 2)].into());

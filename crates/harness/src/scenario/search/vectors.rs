@@ -1,5 +1,5 @@
-//! The CPU time of an exact search for the nearest vectors, against that of Faiss' flat index. There
-//! is one query at a time, after a tenth of the keys have been replaced, and some deleted.
+//! The CPU time of an exact search for the nearest vectors, against that of Faiss' flat index.
+//! There is one query at a time, after a tenth of the keys have been replaced, and some deleted.
 
 use super::requests::{call, found_numbers, load};
 use super::{indexer, kvrocks};

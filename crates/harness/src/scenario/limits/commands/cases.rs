@@ -11,8 +11,15 @@ const READS_WHOLE_KEY: [&str; 7] =
     ["hgetall", "hkeys", "hvals", "smembers", "copy", "linsert", "getbit"];
 /// The first three only store their count. The next change the server, and use no data. The last
 /// repeats an `FT.AGGREGATE`.
-const EXEMPT: [&str; 7] =
-    ["xsetid", "xgroup|create", "xgroup|setid", "client|kill", "config|set", "ft.create", "ft.cursor"];
+const EXEMPT: [&str; 7] = [
+    "xsetid",
+    "xgroup|create",
+    "xgroup|setid",
+    "client|kill",
+    "config|set",
+    "ft.create",
+    "ft.cursor",
+];
 /// Lua's `unpack` returns fewer than 8,000 values.
 const SCRIPT_WORDS_MAX: usize = 7_900;
 

@@ -108,8 +108,8 @@ impl Reader<'_> {
     async fn search_hybrid(&self) -> Option<()> {
         let vector = draw_vector(&self.client.port);
         let rest = format!(
-            "VSIM @v $v KNN 2 K {NEAREST} LOAD 3 @__key @size @__score LIMIT 0 20 PARAMS 2 v {vector} \
-             {OPTIONS}"
+            "VSIM @v $v KNN 2 K {NEAREST} LOAD 3 @__key @size @__score LIMIT 0 20 \
+             PARAMS 2 v {vector} {OPTIONS}"
         );
         let start = words(&format!("FT.HYBRID {} SEARCH", self.index.name));
         let command = [start, vec![self.query.into()], words(&rest)].concat();
