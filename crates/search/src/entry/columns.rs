@@ -58,7 +58,7 @@ impl Schema {
     }
 
     pub(super) fn vector_format(&self, field: usize) -> &VectorFormat {
-        let Kind::Vector(format) = &self.fields[field].kind else { panic!("it is no vector") };
+        let Kind::Vector(format) = &self.fields[field].kind else { panic!("not a vector field") };
         format
     }
 

@@ -149,7 +149,7 @@ fn prepare(metric: Metric, mut numbers: Vec<f64>) -> Option<Vec<f64>> {
 fn encode(mut rest: Vec<f64>, cell: &mut Vec<u8>) {
     let length = length_of(&rest);
     let mut peaks = Vec::with_capacity(6 * PEAKS);
-    // A position repeats only if the rest is zero, and then there is no error.
+    // A position repeats only if all remaining numbers are zero, so the code is then exact.
     for _ in 0..PEAKS {
         let height = largest(&rest);
         let position = rest.iter().position(|own| own.abs() == height).expect("none is NaN");
