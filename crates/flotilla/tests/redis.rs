@@ -43,7 +43,11 @@ impl Redis {
     }
 
     fn try_pipeline(&mut self, lines: &[impl AsRef<str>]) -> Vec<Value> {
-        let bytes = |word: &str| word.chars().map(|character| character as u8).collect();
+        // Unoptimized, the conversion of characters takes a tenth of a second for a MiB.
+        let bytes = |word: &str| match word.is_ascii() {
+            true => word.as_bytes().to_vec(),
+            false => word.chars().map(|character| character as u8).collect(),
+        };
         let encode = |line: &str| {
             let words: Vec<Vec<u8>> = line.split(' ').map(bytes).collect();
             encode_command(&words)

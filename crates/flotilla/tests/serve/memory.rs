@@ -115,10 +115,10 @@ fn idle_node_with_a_large_budget_returns_its_memory() {
     let before_mib = anonymous_mib(&process);
     let set = format!("SET key {}", "v".repeat(1 << 20));
     let mut clients = [(); 4].map(|()| Redis::at(spec.resp.expect("a listener")));
-    for redis in &mut clients {
-        redis.run("MULTI");
-        for _ in 0..QUEUED_MIB / 4 {
-            redis.run(&set);
+    // They take turns, because a client may not pause for long within a large transaction.
+    for line in std::iter::once("MULTI").chain([set.as_str(); QUEUED_MIB as usize / 4]) {
+        for redis in &mut clients {
+            redis.run(line);
         }
     }
     let grown_mib = || anonymous_mib(&process).saturating_sub(before_mib);
