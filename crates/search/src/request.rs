@@ -136,10 +136,7 @@ impl<'a> Search<'a> {
 
     /// Whether the documents must be counted before the matches can be ranked.
     pub fn needs_statistics(&self) -> bool {
-        let has_weight = |term: usize| self.query.terms[term].weight > 0.0;
-        self.needs_scores()
-            && self.scorer != Scorer::Document
-            && self.scored_terms().any(has_weight)
+        self.needs_scores() && self.scorer != Scorer::Document && !self.only_filters()
     }
 
     pub(crate) fn needs_scores(&self) -> bool {
@@ -148,7 +145,8 @@ impl<'a> Search<'a> {
 
     /// Whether no part of its query adds to a score.
     pub(crate) fn only_filters(&self) -> bool {
-        self.scorer != Scorer::Document && self.query.scored_terms(self.edition).next().is_none()
+        let has_weight = |term: usize| self.query.terms[term].weight > 0.0;
+        self.scorer != Scorer::Document && !self.scored_terms().any(has_weight)
     }
 
     pub(crate) fn needs_highest_score(&self) -> bool {

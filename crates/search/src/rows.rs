@@ -62,6 +62,11 @@ pub trait Rows {
         Ok(None)
     }
 
+    /// Like [`Rows::index_row`], for one of the many long rows that a search passes.
+    fn bulk_index_row(&self, number: u32, name: &[u8]) -> Result<Option<Bytes>, Unreadable> {
+        self.index_row(number, name)
+    }
+
     /// Visits the rows in the order of their names.
     fn scan_index(
         &self,

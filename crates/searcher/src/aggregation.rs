@@ -76,10 +76,10 @@ impl Searcher<'_> {
                 if statistics.is_none() {
                     statistics = Some(evaluation.statistics(views, statement, time).await?);
                 }
-                let output = Output::Rows {
+                let output = || Output::Rows {
                     statistics: statistics.clone().unwrap_or_default(),
                     pipeline: aggregation.text.clone(),
-                    window: pipeline.window(page),
+                    wanted: table.borrow_mut().wanted(),
                 };
                 let add = |gathered| {
                     table.borrow_mut().merge(gathered).map_err(Error::from)?;
@@ -166,11 +166,11 @@ impl Evaluation<'_> {
 async fn gather(
     views: &Views<'_>,
     statement: &Statement<'_>,
-    output: Output,
+    output: impl Fn() -> Output,
     time: Timestamp,
     add: impl Fn(Gathered) -> Result<(), Setback>,
 ) -> Result<(), Setback> {
-    let next = || Scan { output: output.clone(), requested_at: time, ..Scan::default() };
+    let next = || Scan { output: output(), requested_at: time, ..Scan::default() };
     scan_all(views, statement, next, async |_, gathered| add(gathered)).await
 }
 
@@ -192,7 +192,7 @@ async fn count_tags(
         }
         memory.borrow_mut().add(bytes)
     };
-    gather(views, statement, Output::Tags(field), time, add).await?;
+    gather(views, statement, || Output::Tags(field), time, add).await?;
     Ok(counts.take())
 }
 

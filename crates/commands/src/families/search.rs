@@ -51,6 +51,11 @@ fn cursor(arguments: &Arguments) -> ParseResult {
     let action = match rest {
         _ if is(verb, "read") => IndexAction::ReadCursor(id, rest.to_vec()),
         [] if is(verb, "del") => IndexAction::DeleteCursor(id),
+        _ if is(verb, "gc") => {
+            return Err(Value::error(
+                "FT.CURSOR GC is not supported: idle cursors end by themselves",
+            ));
+        }
         _ => return Err(syntax_error()),
     };
     Ok(Parsed::Search(Box::new(SearchCommand::OnIndex { name: name.clone(), action })))

@@ -61,4 +61,5 @@ fn cursor_sees_each_read_at_its_own_moment_and_obeys_rights() {
     let delete = format!("FT.CURSOR DEL docs {unused}");
     second.run(&delete);
     assert_eq!(ask(&mut second, &delete), "ERR Cursor does not exist");
+    assert!(ask(&mut second, "FT.CURSOR GC docs 0").contains("GC is not supported"));
 }

@@ -103,6 +103,11 @@ impl Rows for ViewRows {
         self.keep_cause(self.view.index_row(number, name))
     }
 
+    fn bulk_index_row(&self, number: u32, name: &[u8]) -> Result<Option<Bytes>, Unreadable> {
+        self.count(1);
+        self.keep_cause(self.view.bulk_index_row(number, name))
+    }
+
     fn scan_index(
         &self,
         number: u32,

@@ -25,9 +25,17 @@ pub struct Gathered {
     pub tags: BTreeMap<Bytes, u64>,
 }
 
+/// The rows that the client's node still needs from a step.
+#[derive(Clone, Debug, Default, PartialEq, BorshSerialize, BorshDeserialize)]
+pub struct Wanted {
+    pub(super) window: Option<Window>,
+    /// It has enough rows up to this place.
+    pub(super) last: Option<Place>,
+}
+
 /// For a cursor: only so many rows after this place are needed, and no count.
 #[derive(Clone, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
-pub struct Window {
+pub(super) struct Window {
     pub(super) after: Option<Place>,
     pub(super) rows: u64,
 }
@@ -42,8 +50,15 @@ pub(crate) struct Gatherer<'a> {
 }
 
 impl<'a> Gatherer<'a> {
-    pub(super) fn new(stage: &'a Stage, window: Option<Window>) -> Gatherer<'a> {
-        Gatherer { stage, window, gathered: Gathered::default(), last: None, bytes: 0 }
+    pub(super) fn new(stage: &'a Stage, Wanted { window, last }: Wanted) -> Gatherer<'a> {
+        Gatherer { stage, window, gathered: Gathered::default(), last, bytes: 0 }
+    }
+
+    pub(super) fn wanted(&mut self) -> Wanted {
+        if self.last.is_none() {
+            self.drop_surplus();
+        }
+        Wanted { window: self.window.clone(), last: self.last.clone() }
     }
 
     pub(crate) fn bytes(&self) -> usize {
@@ -78,6 +93,14 @@ impl<'a> Gatherer<'a> {
             self.drop_surplus();
         }
         self.capacity() == 0 || self.last.as_ref().is_some_and(|last| last < place)
+    }
+
+    /// Whether it would drop the row, whatever the values in these slots are.
+    pub(crate) fn drops(&self, row: &Row, unknown: &[usize]) -> bool {
+        let End::Arrange(keys, _) = &self.stage.end else { return false };
+        self.stage.changes.is_empty()
+            && !keys.iter().any(|key| unknown.contains(&key.slot))
+            && self.is_outside(&row.place.behind(keys.iter().map(|key| key.rank_of(row))))
     }
 
     /// Counts rows that it does not need.
@@ -161,8 +184,9 @@ impl<'a> Gatherer<'a> {
         let combinations = slots.iter().map(items_of).fold(1, |n, all| all.len().saturating_mul(n));
         let mut states = Vec::with_capacity(reducers.len());
         for reducer in reducers {
-            meter.pay(reducer.input_bytes(row))?;
-            states.push(reducer.state_of(row, copies));
+            let state = reducer.state_of(row, copies);
+            meter.pay(reducer.input_bytes(row).max(state.bytes()))?;
+            states.push(state);
         }
         let state_bytes = states.iter().map(State::bytes).sum();
         for (mut rest, states) in std::iter::repeat_n(states, combinations).enumerate() {
@@ -204,10 +228,14 @@ impl<'a> Gatherer<'a> {
         Ok(())
     }
 
-    fn keep(&mut self, row: Row) {
+    fn is_outside(&self, place: &Place) -> bool {
         let after = self.window.as_ref().and_then(|window| window.after.as_ref());
-        let is_passed = after.is_some_and(|after| row.place <= *after);
-        if is_passed || self.last.as_ref().is_some_and(|last| *last < row.place) {
+        after.is_some_and(|after| place <= after)
+            || self.last.as_ref().is_some_and(|last| last < place)
+    }
+
+    fn keep(&mut self, row: Row) {
+        if self.is_outside(&row.place) {
             return;
         }
         self.bytes += row.bytes();

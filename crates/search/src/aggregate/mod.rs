@@ -29,7 +29,7 @@ mod value;
 
 pub use clauses::PipelineText;
 pub(crate) use gatherer::Gatherer;
-pub use gatherer::{Gathered, Window};
+pub use gatherer::{Gathered, Wanted};
 pub use hybrid::{Fusion, Hybrid};
 pub use pipeline::Pipeline;
 pub(crate) use source::{Source, value_of_sort_bytes};

@@ -2,7 +2,7 @@
 //! then runs the others.
 
 use super::expression::RowMeter;
-use super::gatherer::{Gathered, Gatherer, Window, apply};
+use super::gatherer::{Gathered, Gatherer, Wanted, Window, apply};
 use super::pipeline::{End, Name, Pipeline};
 use super::value::{Place, Rank, Row, Value};
 use crate::limits::TABLE_WORK_MAX;
@@ -64,12 +64,12 @@ impl Bookmark {
 
 impl Pipeline {
     /// For a step in a shard.
-    pub(crate) fn gatherer(&self, window: Option<Window>) -> Gatherer<'_> {
-        Gatherer::new(&self.stages[0], window)
+    pub(crate) fn gatherer(&self, wanted: Wanted) -> Gatherer<'_> {
+        Gatherer::new(&self.stages[0], wanted)
     }
 
     /// What the shards need to return for a page. `None` if it needs all that the first stage has.
-    pub fn window(&self, page: Option<&Page>) -> Option<Window> {
+    fn window(&self, page: Option<&Page>) -> Option<Window> {
         let (wanted, _) = self.streamed(page)?;
         // One more row shows whether the cursor continues.
         let rows = wanted.end.saturating_add(1) as u64;
@@ -114,12 +114,17 @@ impl Pipeline {
 impl<'a> TableBuilder<'a> {
     /// `bytes_max` limits the memory of the rows and groups of each stage.
     pub fn new(pipeline: &'a Pipeline, page: Option<&'a Page>, bytes_max: usize) -> Self {
-        let first = pipeline.gatherer(pipeline.window(page));
+        let first = pipeline.gatherer(Wanted { window: pipeline.window(page), last: None });
         TableBuilder { pipeline, page, first, meter: Meter::unlimited(), bytes_max }
     }
 
     pub fn bytes(&self) -> usize {
         self.first.bytes()
+    }
+
+    /// For the next step of any shard.
+    pub fn wanted(&mut self) -> Wanted {
+        self.first.wanted()
     }
 
     /// # Errors
@@ -150,7 +155,7 @@ impl<'a> TableBuilder<'a> {
     /// If an expression fails, and beyond a limit.
     pub fn finish(mut self, statistics: Option<Statistics>) -> Result<Table, Error> {
         let (pipeline, page) = (self.pipeline, self.page);
-        let first = std::mem::replace(&mut self.first, pipeline.gatherer(None));
+        let first = std::mem::replace(&mut self.first, pipeline.gatherer(Wanted::default()));
         let (mut total, mut rows) = first.into_rows();
         let mut next = None;
         let streamed = pipeline.streamed(page);
@@ -161,7 +166,7 @@ impl<'a> TableBuilder<'a> {
             skip_offset(&mut rows, &pipeline.stages[0].end);
         }
         for stage in &pipeline.stages[1..] {
-            let mut gatherer = Gatherer::new(stage, None);
+            let mut gatherer = Gatherer::new(stage, Wanted::default());
             for row in rows {
                 gatherer.add(row, &self.meter)?;
                 self.check(gatherer.bytes())?;
@@ -200,8 +205,8 @@ impl<'a> TableBuilder<'a> {
     fn check(&self, bytes: usize) -> Result<(), Error> {
         if bytes > self.bytes_max {
             return Err(Error::new(format!(
-                "the rows or groups exceed the limit of {} bytes: use WITHCURSOR, LIMIT or fewer \
-                 groups, or raise --memory-bytes",
+                "the rows or groups exceed the limit of {} bytes: read rows with WITHCURSOR or \
+                 LIMIT, make fewer groups, or raise --memory-bytes",
                 self.bytes_max
             )));
         }

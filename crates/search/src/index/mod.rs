@@ -47,6 +47,10 @@ impl RowSource for IndexRows<'_> {
     fn get(&self, name: &[u8]) -> Result<Option<Bytes>, Stop> {
         Ok(self.rows.index_row(self.number, name)?)
     }
+
+    fn get_bulk(&self, name: &[u8]) -> Result<Option<Bytes>, Stop> {
+        Ok(self.rows.bulk_index_row(self.number, name)?)
+    }
 }
 
 impl IndexRows<'_> {

@@ -16,6 +16,11 @@ const CELL_COST: usize = 1;
 /// The rows of an index, or of a segment in memory.
 pub(crate) trait RowSource {
     fn get(&self, name: &[u8]) -> Result<Option<Bytes>, Stop>;
+
+    /// See [`crate::Rows::bulk_index_row`].
+    fn get_bulk(&self, name: &[u8]) -> Result<Option<Bytes>, Stop> {
+        self.get(name)
+    }
 }
 
 impl RowSource for BTreeMap<Vec<u8>, Bytes> {
@@ -226,9 +231,9 @@ impl<'a> Reader<'a> {
         Ok(numbers)
     }
 
-    /// Like [`Reader::numbers`], for one of the [`Reader::pages_with`] the ids. `decode` gets all
-    /// their distinct cells at once, in the order of their memory.
-    pub(crate) fn for_each_number_in(
+    /// Like [`Reader::numbers`], for one of the [`Reader::pages_with`] the ids in a column of
+    /// codes. `decode` gets all their distinct cells at once, in the order of their memory.
+    pub(crate) fn for_each_bound_in(
         &self,
         column: usize,
         range: Range<usize>,
@@ -236,19 +241,21 @@ impl<'a> Reader<'a> {
         decode: impl FnOnce(&[&[u8]]) -> Option<Vec<f64>>,
         mut visit: impl FnMut(usize, f64),
     ) -> Result<(), Stop> {
-        let (page, _) = self.page_of(column, range.start)?;
+        let number = range.start / self.segment.cells_per_page(column);
+        let row = self.source.get_bulk(&self.segment.row(Part::Column(column), number))?.valid()?;
+        self.meter.spend_on_row(row.len())?;
+        let page = Page::decode(&row, range.len()).valid()?;
         let code_of = |id: usize| page.code(id - range.start);
-        // By their codes: where the wanted cells are among those for `decode`.
-        let mut places = vec![None; page.distinct().len()];
-        let want = |id| places.get_mut(code_of(id)).map(|place| *place = Some(0));
+        // The cells of other ids stay empty.
+        let mut cells: Vec<&[u8]> = vec![&[]; page.distinct().len()];
+        let want = |id| {
+            let code = code_of(id);
+            *cells.get_mut(code)? = page.distinct().get(code)?;
+            Some(())
+        };
         ids.try_for_each_in(range.clone(), want).valid()?;
-        let mut cells = Vec::with_capacity(places.len());
-        for (code, place) in places.iter_mut().enumerate().filter(|(_, own)| own.is_some()) {
-            *place = Some(cells.len());
-            cells.push(page.distinct().get(code).valid()?);
-        }
-        let numbers = decode(&cells).valid()?;
-        let visit = |id| places[code_of(id)].map(|place| visit(id, numbers[place]));
+        let bounds = decode(&cells).valid()?;
+        let visit = |id| bounds.get(code_of(id)).map(|bound| visit(id, *bound));
         ids.try_for_each_in(range.clone(), visit).valid()
     }
 

@@ -52,7 +52,8 @@ impl Collector<'_, '_> {
                     candidates.push((bound, id));
                 }
             };
-            reader.for_each_number_in(column, page, possible, |cells| probe.bounds(cells), note)?;
+            let bounds = |cells: &[&[u8]]| probe.bounds(cells, reach);
+            reader.for_each_bound_in(column, page, possible, bounds, note)?;
         }
         if meter.is_spent() && !std::mem::replace(&mut self.is_ending, true) {
             meter.allow(self.run.rows.scale().of(READ_WORK));

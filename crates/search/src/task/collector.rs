@@ -73,8 +73,8 @@ impl<'r, 'a> Collector<'r, 'a> {
     pub(super) fn new(run: &'r Run<'a>, scan: &'r Scan, goal: Goal) -> Collector<'r, 'a> {
         let ranking = run.search.ranking().within(scan.horizon.clone());
         let gatherer = match (&scan.output, run.pipeline) {
-            (Output::Rows { window, .. }, Some(pipeline)) => {
-                Some(pipeline.gatherer(window.clone()))
+            (Output::Rows { wanted, .. }, Some(pipeline)) => {
+                Some(pipeline.gatherer(wanted.clone()))
             }
             _ => None,
         };

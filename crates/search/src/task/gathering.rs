@@ -54,30 +54,31 @@ impl<'r, 'a> RowReader<'r, 'a> {
         }
     }
 
-    /// Returns false if some values need the document.
+    /// Returns the slots whose values need the document.
     fn read_entry(
         &mut self,
         id: usize,
         distances: &[Option<f64>],
         row: &mut Row,
-    ) -> Result<bool, Stop> {
+    ) -> Result<Vec<usize>, Stop> {
+        let mut unknown = Vec::new();
         for ((slot, source), column) in self.pipeline.sources.iter().zip(&mut self.columns) {
             let value = match (source, column) {
-                (Source::Key, _) => Some(Value::String(self.matcher.reader.key(id)?)),
+                (Source::Key, _) => Some(Some(Value::String(self.matcher.reader.key(id)?))),
                 (Source::Distance(position), _) => {
-                    distances.get(*position).copied().flatten().map(Value::of_float)
+                    Some(distances.get(*position).copied().flatten().map(Value::of_float))
                 }
                 (Source::Field(field), Some(column)) => {
-                    let Some(value) = self.run.value_of_cell(*field, &column.get(id)?)? else {
-                        return Ok(false);
-                    };
-                    value
+                    self.run.value_of_cell(*field, &column.get(id)?)?
                 }
-                _ => return Ok(false),
+                _ => None,
             };
-            row.set(*slot, value);
+            match value {
+                Some(value) => row.set(*slot, value),
+                None => unknown.push(*slot),
+            }
         }
-        Ok(true)
+        Ok(unknown)
     }
 
     /// Returns false if the step should end before this document.
@@ -214,8 +215,13 @@ impl Collector<'_, '_> {
             let mut row = Row::new(score.into_iter().map(Some).collect(), place);
             let distances = portion.distances.get(&id).map_or(&[][..], |own| own);
             let should_end = portion.is_divisible && position > 0 && run.meter.is_spent();
+            let unknown = rows.read_entry(id, distances, &mut row)?;
+            if !should_end && !unknown.is_empty() && gatherer.drops(&row, &unknown) {
+                gatherer.skip(1);
+                continue;
+            }
             if should_end
-                || !(rows.read_entry(id, distances, &mut row)?
+                || !(unknown.is_empty()
                     || rows.read_document(id, portion.is_divisible, &mut row)?)
             {
                 portion.ids.keep_below(id);
@@ -234,7 +240,8 @@ impl Collector<'_, '_> {
         id: usize,
     ) -> Result<bool, Stop> {
         let Some(pipeline) = self.run.pipeline else { return Ok(false) };
-        Ok(!RowReader::new(self.run, pipeline, matcher).read_entry(id, &[], &mut Row::default())?)
+        let mut rows = RowReader::new(self.run, pipeline, matcher);
+        Ok(!rows.read_entry(id, &[], &mut Row::default())?.is_empty())
     }
 
     /// The dictionary has each tag of a key, but its cell only the first string.

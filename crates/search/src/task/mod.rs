@@ -20,7 +20,7 @@ mod run;
 mod scan;
 mod vectors;
 
-use crate::aggregate::{Gathered, Pipeline, PipelineText, Value, Window};
+use crate::aggregate::{Gathered, Pipeline, PipelineText, Value, Wanted};
 use crate::meter::Meter;
 use crate::query::Plan;
 use crate::stop::Stop;
@@ -119,7 +119,7 @@ pub enum Output {
         has_versions: bool,
     },
     /// The first stage of a pipeline, for its matches. Not in [`Edition::Level6`].
-    Rows { statistics: Statistics, pipeline: PipelineText, window: Option<Window> },
+    Rows { statistics: Statistics, pipeline: PipelineText, wanted: Wanted },
     /// How many matches have each tag of the field at this position. Not in [`Edition::Level6`].
     Tags(u16),
 }

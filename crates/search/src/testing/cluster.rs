@@ -65,14 +65,17 @@ impl MemoryCluster<'_> {
         if !aggregation.is_ranked() {
             let statistics =
                 page.and_then(Page::statistics).map_or_else(|| self.statistics(statement), Ok)?;
-            let (kept, window) = (statistics.clone(), pipeline.window(page));
-            for answer in
-                self.scan(statement, &Output::Rows { statistics, pipeline: text.clone(), window })?
-            {
+            let output = |wanted| Output::Rows {
+                statistics: statistics.clone(),
+                pipeline: text.clone(),
+                wanted,
+            };
+            self.scan_with(statement, output(table.wanted()), |answer| {
                 let Answer::Gathered(_, gathered) = answer else { unreachable!("{answer:?}") };
                 table.merge(gathered)?;
-            }
-            return table.finish(Some(kept));
+                Ok(output(table.wanted()))
+            })?;
+            return table.finish(Some(statistics));
         }
         let hits = self.rank(statement)?;
         let chosen = match hybrid {
@@ -118,21 +121,35 @@ impl MemoryCluster<'_> {
 
     fn scan(&self, statement: &Statement, output: &Output) -> Result<Vec<Answer>, Error> {
         let mut answers = Vec::new();
+        self.scan_with(statement, output.clone(), |answer| {
+            answers.push(answer);
+            Ok(output.clone())
+        })?;
+        Ok(answers)
+    }
+
+    /// `take` returns the output of the next step.
+    fn scan_with(
+        &self,
+        statement: &Statement,
+        output: Output,
+        mut take: impl FnMut(Answer) -> Result<Output, Error>,
+    ) -> Result<(), Error> {
+        let mut scan = Scan { output, ..Scan::default() };
         for shard in self.shards {
-            let mut scan = Scan { output: output.clone(), ..Scan::default() };
             loop {
                 let answer = self.run(shard, statement, Step::Scan(scan.clone()))?;
                 let (Answer::Scanned(scanned) | Answer::Gathered(scanned, _)) = &answer else {
                     unreachable!("no key has a deadline, or pages elsewhere: {answer:?}")
                 };
                 scan.from = scanned.next.clone();
-                answers.push(answer);
+                scan.output = take(answer)?;
                 if scan.from.is_none() {
                     break;
                 }
             }
         }
-        Ok(answers)
+        Ok(())
     }
 
     /// The task and its answer pass their encodings.

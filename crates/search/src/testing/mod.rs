@@ -9,6 +9,7 @@ use crate::{Definition, IndexVisitor, Listing, Rows, Scale, Unreadable, Work, ne
 use bytes::Bytes;
 use flotilla_types::index::{IndexId, IndexPart, IndexState, Indexes, Mark, ShardIndex};
 use flotilla_types::{Key, KeyRange, PlantedFault, Slots, Space, Stored, Timestamp, ValueType};
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::ops::{Bound, Range};
 
@@ -23,6 +24,8 @@ pub struct MemoryShard {
     pub clock: Timestamp,
     pub own_slots: Option<Slots>,
     pub fault: Option<PlantedFault>,
+    /// How many keys searches and the indexer have read.
+    pub reads: Cell<usize>,
 }
 
 impl MemoryShard {
@@ -88,6 +91,7 @@ impl MemoryShard {
 
 impl Rows for MemoryShard {
     fn get(&self, key: &Key) -> Result<Option<Stored>, Unreadable> {
+        self.reads.update(|reads| reads + 1);
         Ok(self.keys.get(key).filter(|stored| self.is_visible(key, stored)).cloned())
     }
 

@@ -223,9 +223,32 @@ fn hybrid_search_fuses_both_rankings() {
 
 #[test]
 fn text_that_only_filters_adds_nothing_to_a_linear_score() {
-    let line =
-        "SEARCH @brand:{ding} VSIM @v $v COMBINE LINEAR 4 ALPHA 9 BETA 1 LIMIT 0 1 PARAMS 2 v";
-    assert_eq!(shop().aggregate(&format!("{line} {}", blob(&[0.0]))), "5: __score=1 __key=a");
+    let rest = "VSIM @v $v COMBINE LINEAR 4 ALPHA 9 BETA 1 LIMIT 0 1 PARAMS 2 v";
+    for query in ["@brand:{ding}", "@brand:{ding} -bike", "-bike", "(bell)=>{$weight:0}"] {
+        let line = format!("SEARCH '{query}' {rest} {}", blob(&[0.0]));
+        assert_eq!(shop().aggregate(&line), "5: __score=1 __key=a", "{query}");
+    }
+}
+
+#[test]
+fn few_rows_need_few_documents_also_if_they_exceed_a_step() {
+    const KEYS: usize = 600;
+    let command = |n| format!("HSET k{n} price {} note {}", n * 7_919 % KEYS, "x".repeat(300));
+    let commands = Vec::from_iter((0..KEYS).map(command));
+    let index = Index::of_hashes(SCHEMA, &Vec::from_iter(commands.iter().map(String::as_str)));
+    let shards = [index.with_index(&index.shards[0], Scale(7))];
+    let cluster =
+        MemoryCluster { shards: &shards, definition: &index.definition, bytes_max: 1 << 20 };
+    for (line, reads_max) in [
+        ("* LOAD * LIMIT 0 30", KEYS / 3),
+        ("* LOAD * SORTBY 2 @price DESC MAX 5", KEYS / 3),
+        ("* LOAD * WITHCURSOR COUNT 30", 4 * KEYS),
+    ] {
+        shards[0].reads.set(0);
+        let tables = cluster.aggregate(&words(&format!("FT.AGGREGATE {line}"))[1..]).unwrap();
+        assert!(shards[0].reads.get() <= reads_max, "{line}: {}", shards[0].reads.get());
+        assert_eq!(tables, index.tables(line).unwrap(), "{line}");
+    }
 }
 
 #[test]
@@ -239,6 +262,11 @@ fn reducers_pay_for_the_values_that_they_read() {
     };
     assert_eq!(sums(3), Ok(1));
     assert!(sums(600).unwrap_err().contains("the work for one row"));
+
+    // Paying only for the finished states would allow 400 of them.
+    let first = |n| format!(" REDUCE FIRST_VALUE 3 @price BY @name AS f{n}");
+    let line = format!("* GROUPBY 0 {}", String::from_iter((0..400).map(first)));
+    assert!(index.tables(&line).unwrap_err().contains("the work for one row"));
 }
 
 #[test]

@@ -76,6 +76,7 @@ impl Data {
                 Precision::Int8 => f64::from((number * 128.0) as i8),
                 Precision::UInt8 => f64::from((number * 128.0 + 128.0) as u8),
                 Precision::Float16 if number.abs() > 65_504.0 => number * f64::INFINITY,
+                Precision::BFloat16 if number.abs() > 3.3e38 => number * f64::INFINITY,
                 _ => number,
             }
         };
@@ -100,8 +101,9 @@ fn no_bound_exceeds_its_distance() {
         for packed in (0..12).map(|_| data.draw(&format, &mut rng)).chain([packed_query]) {
             let mut cell = Vec::new();
             format.write_codes(&[packed[..].into()], &mut cell);
-            let (bound, distance) =
-                (probe.bounds(&[&cell]).unwrap()[0], format.distance(&packed, &query));
+            let [loose, tight] = [f64::NEG_INFINITY, f64::INFINITY]
+                .map(|reach| probe.bounds(&[&cell], reach).unwrap()[0]);
+            let (bound, distance) = (loose.max(tight), format.distance(&packed, &query));
             assert!(bound <= distance, "round {round}, {data:?}, {format:?}: {bound} > {distance}");
             bounded += usize::from(bound.is_finite());
         }
@@ -250,9 +252,14 @@ fn short_types_round_floats_and_refuse_other_numbers_than_theirs() {
     assert_eq!(format("float16").pack(&[1.0, 0.1]).unwrap(), [0x00, 0x3c, 0x66, 0x2e]);
     assert_eq!(format("bfloat16").pack(&[1.0, 0.1]).unwrap(), [0x80, 0x3f, 0xcd, 0x3d]);
     assert_eq!(format("int8").pack(&[-128.0, 127.0]).unwrap(), [0x80, 0x7f]);
-    for (name, number) in
-        [("int8", 128.0), ("int8", 0.5), ("uint8", -1.0), ("uint8", 256.0), ("float16", 7e4)]
-    {
+    for (name, number) in [
+        ("int8", 128.0),
+        ("int8", 0.5),
+        ("uint8", -1.0),
+        ("uint8", 256.0),
+        ("float16", 7e4),
+        ("bfloat16", 1e39),
+    ] {
         assert_eq!(format(name).pack(&[0.0, number]), None);
     }
     for name in ["float16", "bfloat16", "int8", "uint8"] {

@@ -6,6 +6,7 @@
 //! at right angles to the bytes. So it changes the product with a query by at most its own length,
 //! times that of the part of the query which is at right angles to both.
 
+use super::products::products;
 use super::{LANES, Metric, QueryVector, VectorFormat, sum};
 use multiversion::multiversion;
 use std::borrow::Cow;
@@ -67,28 +68,30 @@ impl VectorFormat {
 
 impl Probe {
     /// For each cell, a number that the distances of its vectors are not below, or NaN if it has
-    /// none. `None` if a cell is invalid.
-    pub(crate) fn bounds(&self, cells: &[&[u8]]) -> Option<Vec<f64>> {
-        bounds(self, cells)
+    /// none. Bounds beyond `reach` are less tight. `None` if a cell is invalid.
+    pub(crate) fn bounds(&self, cells: &[&[u8]], reach: f64) -> Option<Vec<f64>> {
+        let mut bounds = vec![f64::NAN; cells.len()];
+        let mut heads = Vec::with_capacity(cells.len());
+        let mut bodies = Vec::with_capacity(cells.len());
+        for (position, mut cell) in cells.iter().copied().enumerate() {
+            if cell == NO_BOUND {
+                bounds[position] = f64::NEG_INFINITY;
+                continue;
+            }
+            while !cell.is_empty() {
+                heads.push((position, cell.split_off(..HEAD_BYTES)?.first_chunk()?));
+                bodies.push(cell.split_off(..self.integers.len())?);
+            }
+        }
+        for ((position, head), product) in heads.into_iter().zip(products(&bodies, &self.integers))
+        {
+            bounds[position] = bounds[position].min(self.bound(head, product, reach)?);
+        }
+        Some(bounds)
     }
 
     #[inline(always)]
-    fn bound_of_cell(&self, cell: &[u8]) -> Option<f64> {
-        if cell == NO_BOUND {
-            return Some(f64::NEG_INFINITY);
-        }
-        let (mut rest, mut least) = (cell, f64::NAN);
-        while !rest.is_empty() {
-            let (head, bytes) = rest.split_first_chunk()?;
-            let (bytes, later) = bytes.split_at_checked(self.integers.len())?;
-            least = least.min(self.bound(head, product(bytes, &self.integers))?);
-            rest = later;
-        }
-        Some(least)
-    }
-
-    #[inline(always)]
-    fn bound(&self, head: &[u8; HEAD_BYTES], product: i32) -> Option<f64> {
+    fn bound(&self, head: &[u8; HEAD_BYTES], product: i32, reach: f64) -> Option<f64> {
         let (scalars, peaks) = head.split_first_chunk::<16>()?;
         let scalar =
             |position: usize| f64::from(f32::from_le_bytes(scalars.as_chunks().0[position]));
@@ -101,37 +104,21 @@ impl Probe {
         }
         let of_bytes = step * self.unit * f64::from(product);
         let doubt = self.rounding * body + SLACK * self.length * length;
-        let along_bytes = (of_bytes.abs() - doubt).max(0.0) / (body + f64::MIN_POSITIVE);
-        let exposed = (exposed_square - square(along_bytes)).max(0.0).sqrt();
-        let most = of_peaks + of_bytes + doubt + exposed * error;
-        Some(match self.metric {
-            Metric::L2 => (square(self.length) + square(length)) * (1.0 - SLACK) - 2.0 * most,
-            Metric::InnerProduct | Metric::Cosine => 1.0 - SLACK - most,
-        })
-    }
-}
-
-#[multiversion(targets("x86_64+avx2"))]
-fn bounds(probe: &Probe, cells: &[&[u8]]) -> Option<Vec<f64>> {
-    let mut bounds = vec![0.0; cells.len()];
-    // The loop waits for memory, which serves four distant places quicker than one.
-    let quarter = cells.len().div_ceil(4);
-    for first in 0..quarter {
-        for position in (first..cells.len()).step_by(quarter) {
-            bounds[position] = probe.bound_of_cell(cells[position])?;
+        let bound_with = |exposed: f64| {
+            let most = of_peaks + of_bytes + doubt + exposed * error;
+            match self.metric {
+                Metric::L2 => (square(self.length) + square(length)) * (1.0 - SLACK) - 2.0 * most,
+                Metric::InnerProduct | Metric::Cosine => 1.0 - SLACK - most,
+            }
+        };
+        // Nearly all vectors are far, and need no division and no root.
+        let loose = bound_with(self.length);
+        if loose > reach {
+            return Some(loose);
         }
+        let along_bytes = (of_bytes.abs() - doubt).max(0.0) / (body + f64::MIN_POSITIVE);
+        Some(bound_with((exposed_square - square(along_bytes)).max(0.0).sqrt()))
     }
-    Some(bounds)
-}
-
-/// It is an integer, so no order of the additions changes it.
-#[inline(always)]
-fn product(bytes: &[u8], integers: &[i16]) -> i32 {
-    let mut sum = 0i32;
-    for (byte, integer) in bytes.iter().zip(integers) {
-        sum = sum.wrapping_add(i32::from(byte.cast_signed()) * i32::from(*integer));
-    }
-    sum
 }
 
 /// Pads it with zeros. A cosine gets a unit vector. `None` if it can have no bound.

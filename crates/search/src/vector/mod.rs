@@ -1,8 +1,9 @@
 //! Vectors, and the distances between them. `precision` has the types of their numbers, and `code`
-//! a shorter form that bounds those distances.
+//! a shorter form that bounds those distances. Its inner loop is in `products`.
 
 mod code;
 mod precision;
+mod products;
 
 pub(crate) use code::Probe;
 pub use precision::Precision;

@@ -80,6 +80,11 @@ impl Precision {
             Precision::Float16 if f16::from_f64_const(number).is_finite() != number.is_finite() => {
                 return None;
             }
+            Precision::BFloat16
+                if bf16::from_f64_const(number).is_finite() != number.is_finite() =>
+            {
+                return None;
+            }
             // The other conversions of `half` round in a way that depends on the processor.
             Precision::Float16 => packed.extend(f16::from_f64_const(number).to_le_bytes()),
             Precision::BFloat16 => packed.extend(bf16::from_f64_const(number).to_le_bytes()),

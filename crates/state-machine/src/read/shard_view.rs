@@ -140,6 +140,13 @@ impl ShardView {
         Ok(row.map(layout::without_checksum))
     }
 
+    /// Like [`ShardView::index_row`], for a page of the codes of vectors (decision 132).
+    pub fn bulk_index_row(&self, number: u32, name: &[u8]) -> Result<Option<Bytes>, StoreError> {
+        let key = self.index_key(number, name);
+        let check = |row: &[u8]| layout::verify(&key[GENERATION_PREFIX_BYTES..], row).map(drop);
+        Ok(self.view.0.get_bulk(&key, &check)?.map(layout::without_checksum))
+    }
+
     /// Visits the names and values of the rows of an index, in order.
     pub fn scan_index(
         &self,

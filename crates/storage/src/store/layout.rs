@@ -260,9 +260,9 @@ pub fn verify_shared(relative_key: &[u8], value: Bytes) -> Result<Bytes, StoreEr
     Ok(without_checksum(value))
 }
 
-/// For a value that has passed [`verify`].
+/// For a value that has passed [`verify`], or the checksum of its block.
 pub fn without_checksum(mut value: Bytes) -> Bytes {
-    value.advance(CHECKSUM_BYTES);
+    value.advance(CHECKSUM_BYTES.min(value.len()));
     value
 }
 

@@ -335,6 +335,12 @@ pub trait StoreView: Send + Sync + 'static {
         checked(self.get(key)?, check)
     }
 
+    /// Like [`StoreView::get`], for one of very many long rows. The result may share the memory of
+    /// its block, so drop it soon. Only a store without checksums of its blocks runs `check`.
+    fn get_bulk(&self, key: &[u8], check: RowCheck<'_>) -> Result<Option<Bytes>, StoreError> {
+        checked(self.get(key)?, check)
+    }
+
     /// Visits the rows from `from` (inclusive) to `to` (exclusive) in key order.
     fn scan(&self, from: &[u8], to: &[u8], visit: RowVisitor<'_>) -> Result<(), StoreError>;
 

@@ -231,6 +231,11 @@ impl StoreView for EngineView {
         self.period.map_or_else(read, |period| self.engine.rows.get_in(period, key, read))
     }
 
+    fn get_bulk(&self, key: &[u8], _: RowCheck<'_>) -> Result<Option<Bytes>, StoreError> {
+        let row = find_in(&self.tables.runs, key)?.filter(|row| !row.is_tombstone());
+        Ok(row.map(|row| row.value.into()))
+    }
+
     fn scan(&self, from: &[u8], to: &[u8], visit: RowVisitor<'_>) -> Result<(), StoreError> {
         self.tables.scan(from, to, Direction::Forward, visit)
     }

@@ -54,6 +54,10 @@ impl<V: StoreView> StoreView for RecentView<V> {
         }
     }
 
+    fn get_bulk(&self, key: &[u8], check: RowCheck<'_>) -> Result<Option<Bytes>, StoreError> {
+        self.find_in_memory(key).map_or_else(|| self.engine.get_bulk(key, check), Ok)
+    }
+
     fn scan(&self, from: &[u8], to: &[u8], visit: RowVisitor<'_>) -> Result<(), StoreError> {
         let layers = self.layers.iter().map(|layer| Box::new(layer.range(from, to)) as Sorted<'_>);
         overlay(
