@@ -1,5 +1,5 @@
 # Runs all checks for each change, and builds the packages for each tag of a release.
-# Once a day, it checks the dependencies against the advisories of RustSec.
+# Once a day, it runs the proofs, and checks the dependencies against the advisories of RustSec.
 # This file is checked with actionlint, but has not run on a forge.
 name: ci
 
@@ -16,7 +16,6 @@ permissions:
 
 jobs:
   check:
-    if: github.event_name != 'schedule'
     runs-on: ubuntu-latest
     # The checks need Debian's packages and root. They create network namespaces, mount file
     # systems and start a Docker daemon.
@@ -37,7 +36,9 @@ jobs:
       - name: Install Python
         run: apt-get update -qq && apt-get install -y -qq python3-pip python3-venv
       - name: Run all checks
-        run: git config --global --add safe.directory "$PWD" && .ci/run
+        run: git config --global --add safe.directory "$PWD" && .ci/run "$PART"
+        env:
+          PART: ${{ github.event_name == 'schedule' && '--proofs' || '' }}
 
   # A new advisory appears without a commit, and must not block unrelated changes.
   advisories:

@@ -13,7 +13,7 @@ use std::process::Command;
 const HELP: &str = "usage: cargo xtask TASK
   ci             run all checks of CI
   long-tests     run the tests that take long, or need root or other programs;
-                 one part: simulated or real; not run by default: benchmarks, known-faults
+                 one part: simulated or real; only if named: proofs, benchmarks, known-faults
   tidy           check dependencies between crates, the deterministic core and module docs
   golden         rewrite the outputs of golden scripts (review the diff like code)
   costs [ARGS]   check what commands cost: --update, --previous FILE, --profiles DIR
@@ -64,6 +64,8 @@ fn long_tests(part: Option<&str>) -> Result<()> {
     const ALONE: &str = "200_000_keys";
     // Each of these fails until its fault is fixed. Its attribute `ignore` has the reason.
     const KNOWN_FAULTS: &str = "known_fault_";
+    // Together, these would add half an hour to CI on a slow machine.
+    const PROOFS: &str = "proof_of_";
     let mut arguments = vec![
         "test",
         "--workspace",
@@ -82,15 +84,17 @@ fn long_tests(part: Option<&str>) -> Result<()> {
     let alone = [&arguments[..], &[ALONE]].concat();
     arguments.extend(["--skip", ALONE, "--skip", KNOWN_FAULTS]);
     match part {
-        None => arguments.push("--skip=benchmarks::"),
-        Some("simulated") => arguments.extend(SIMULATED),
+        None => arguments.extend(["--skip=benchmarks::", "--skip", PROOFS]),
+        Some("simulated") => arguments.extend(SIMULATED.into_iter().chain(["--skip", PROOFS])),
         Some("real") => {
-            arguments.push("--skip=benchmarks::");
+            arguments.extend(["--skip=benchmarks::", "--skip", PROOFS]);
             arguments.extend(SIMULATED.into_iter().flat_map(|module| ["--skip", module]));
         }
+        Some("proofs") => arguments.push(PROOFS),
         Some("benchmarks") => arguments.push("benchmarks::"),
         Some(other) => {
-            bail!("unknown part {other:?}: expected simulated, real, benchmarks or known-faults")
+            let parts = "simulated, real, proofs, benchmarks or known-faults";
+            bail!("unknown part {other:?}: expected {parts}")
         }
     }
     cargo(&arguments)?;

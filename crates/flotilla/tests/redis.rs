@@ -52,7 +52,7 @@ impl Redis {
             let words: Vec<Vec<u8>> = line.split(' ').map(bytes).collect();
             encode_command(&words)
         };
-        let all = Vec::from_iter(lines.iter().flat_map(|line| encode(line.as_ref())));
+        let all = Vec::from_iter(lines.iter().map(|line| encode(line.as_ref()))).concat();
         self.0.write_all(&all).expect("sent");
         let mut reader = ReplyReader::new(usize::MAX);
         let mut buffer = vec![0; 1 << 16];

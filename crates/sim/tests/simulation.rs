@@ -22,7 +22,7 @@ fn first_seed(fault: PlantedFault) -> u64 {
         PlantedFault::AbandonedWriteSent => 5,
         PlantedFault::AbortOnSilence => 17,
         PlantedFault::AbsentKeyNotChecked => 29,
-        PlantedFault::AcknowledgeBeforeSync => 17,
+        PlantedFault::AcknowledgeBeforeSync => 25,
         PlantedFault::BlocksNotChecked => 5,
         PlantedFault::CancelledTicketAccepted => 3,
         PlantedFault::ChangesAfterPoint => 3,
@@ -33,7 +33,7 @@ fn first_seed(fault: PlantedFault) -> u64 {
         PlantedFault::EvictionIgnoresVersion => 1,
         PlantedFault::ExpiredKeysKept => 55,
         PlantedFault::ExpiredRowIgnored => 1,
-        PlantedFault::ForeignSlotsNotHidden => 5,
+        PlantedFault::ForeignSlotsNotHidden => 6,
         PlantedFault::ForgottenRemovalsIgnored => 71,
         PlantedFault::ForwardedWriteSentAgain => 4,
         PlantedFault::HeadNotRewritten => 1,
@@ -63,7 +63,7 @@ fn first_seed(fault: PlantedFault) -> u64 {
         PlantedFault::RemovedKeyAccepted => 1,
         PlantedFault::ResultsNotCopied => 10,
         PlantedFault::RetryIgnoresRecord => 1,
-        PlantedFault::SearchChecksOnlyNewValues => 5,
+        PlantedFault::SearchChecksOnlyNewValues => 6,
         PlantedFault::SearchComparesResults => 5,
         PlantedFault::SessionNotInCheckpoint => 37,
         PlantedFault::SnapshotSwitchedBeforeDurable => 13,
@@ -103,6 +103,15 @@ fn scripts_and_executors_repeat_their_trace() {
     assert_eq!((first.trace, first.events), (second.trace, second.events));
 }
 
+#[test]
+#[ignore = "long"]
+fn one_seed_of_each_family_passes() {
+    catch_panics();
+    map_in_parallel(&Family::ALL, |family| {
+        pass(1, Variant { family: Some(family), ..Variant::default() })
+    });
+}
+
 fn pass(seed: u64, variant: Variant) -> Outcome {
     let outcome = run_seed(seed, variant, Lines::Dropped);
     assert_eq!(outcome.violation, None, "seed {seed} of {}, {variant:?}", outcome.family.name());
@@ -131,7 +140,7 @@ fn map_in_parallel<T: Copy + Sync, U: Send>(items: &[T], run: impl Fn(T) -> U + 
 
 #[test]
 #[ignore = "long"]
-fn planted_bugs_are_found_and_ordinary_seeds_cover_everything() {
+fn proof_of_planted_bugs_and_of_the_coverage_of_ordinary_seeds() {
     catch_panics();
     // Seeds rarely show these bugs. Scripted scenarios find them.
     let scripted = [

@@ -54,7 +54,7 @@ fn values_larger_than_their_share_take_turns() {
 
 #[test]
 #[ignore = "writes 570 MB"]
-fn data_of_four_budgets_fits_into_the_smallest_container() {
+fn proof_of_four_budgets_of_data_in_the_smallest_container() {
     let dir = tempfile::tempdir().expect("a directory");
     let spec = small_node(dir.path());
     let process = start_ready(&spec);
@@ -70,7 +70,7 @@ fn data_of_four_budgets_fits_into_the_smallest_container() {
 
 #[test]
 #[ignore = "long"]
-fn largest_call_fits_with_events_tracking_and_field_deadlines() {
+fn proof_of_the_largest_call_with_events_tracking_and_field_deadlines() {
     const BUDGET_MIB: u64 = 153;
     let hset = "redis.call('HSET',k,'f',1)";
     let deadline = format!("{hset};redis.call('HEXPIRE',k,999,'FIELDS',1,'f')");

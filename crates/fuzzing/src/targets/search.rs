@@ -8,7 +8,6 @@ use flotilla_search::{
 use flotilla_types::index::{IndexId, IndexPart};
 use flotilla_types::{Key, KeyHead, Space, Stored, Tag, Timestamp, ValueType, Version};
 use std::collections::BTreeMap;
-use std::sync::LazyLock;
 
 const DEFINITION: &str = "ON\nJSON\nPREFIX\n1\nd\nSCORE_FIELD\n$.n\nSCHEMA\n\
     $.t\nAS\nt\nTAG\nSEPARATOR\n,\nINDEXEMPTY\n$.n\nAS\nn\nNUMERIC\nINDEXMISSING\n\
@@ -63,8 +62,13 @@ fn run(definition: &[u8], search: &[u8], tag: Tag, value: &[u8]) {
     }
 }
 
+thread_local! {
+    static INDEXED: MemoryShard = indexed();
+    static TWO_DOCUMENTS: MemoryShard = two_documents();
+}
+
 /// It has several segments, deleted entries, marks and an unfinished merge.
-static INDEXED: LazyLock<MemoryShard> = LazyLock::new(|| {
+fn indexed() -> MemoryShard {
     let mut shard = MemoryShard { scale: Scale(9), clock: Timestamp(1), ..MemoryShard::default() };
     shard.add_index(&words(DEFINITION.as_bytes()));
     let merge_row = [IndexPart::Manifest as u8, 1];
@@ -84,12 +88,12 @@ static INDEXED: LazyLock<MemoryShard> = LazyLock::new(|| {
         shard.step(Work::All);
     }
     shard
-});
+}
 
 /// The first two bytes choose a row of the index, and the rest replaces its value.
 pub(super) fn segment(input: &[u8]) {
     let Some((position, value)) = input.split_first_chunk() else { return };
-    let mut shard = INDEXED.clone();
+    let mut shard = INDEXED.with(MemoryShard::clone);
     let position = usize::from(u16::from_le_bytes(*position)) % shard.index_rows.len();
     let row = shard.index_rows.values_mut().nth(position).expect("the position is a remainder");
     *row = Bytes::copy_from_slice(value);
@@ -112,7 +116,7 @@ pub(super) fn segment_seeds() -> Vec<Vec<u8>> {
         part => vec![part],
     };
     let mut seeds = BTreeMap::new();
-    for ((name, value), position) in INDEXED.index_rows.iter().zip(0u16..) {
+    for ((name, value), position) in indexed().index_rows.iter().zip(0u16..) {
         seeds.insert(kind_of(name), [&position.to_le_bytes(), &value[..]].concat());
     }
     seeds.into_values().collect()
@@ -143,20 +147,23 @@ pub(super) fn query_seeds() -> Vec<Vec<u8>> {
     seeds.map(Vec::from).into()
 }
 
+fn two_documents() -> MemoryShard {
+    let row = |(key, text): (&'static str, &str)| {
+        let value = stored(Tag::of(ValueType::Json), text.as_bytes(), None);
+        (Key::new(key).expect("a valid key"), value)
+    };
+    let mut shard = MemoryShard::of([("d1", DOCUMENT), ("d2", r#"{"n":-7}"#)].map(row).into());
+    shard.add_index(&words(DEFINITION.as_bytes()));
+    shard.step(Work::All);
+    shard
+}
+
 /// For `FT.AGGREGATE`, or for `FT.HYBRID` if it begins with `SEARCH`.
 pub(super) fn pipeline(input: &[u8]) {
-    static SHARD: LazyLock<MemoryShard> = LazyLock::new(|| {
-        let row = |(key, text): (&'static str, &str)| {
-            let value = stored(Tag::of(ValueType::Json), text.as_bytes(), None);
-            (Key::new(key).expect("a valid key"), value)
-        };
-        let mut shard = MemoryShard::of([("d1", DOCUMENT), ("d2", r#"{"n":-7}"#)].map(row).into());
-        shard.add_index(&words(DEFINITION.as_bytes()));
-        shard.step(Work::All);
-        shard
+    TWO_DOCUMENTS.with(|shard| {
+        let (shards, definition) = (std::slice::from_ref(shard), &words(DEFINITION.as_bytes()));
+        let _ = MemoryCluster { shards, definition, bytes_max: 1 << 20 }.aggregate(&words(input));
     });
-    let (shards, definition) = (std::slice::from_ref(&*SHARD), &words(DEFINITION.as_bytes()));
-    let _ = MemoryCluster { shards, definition, bytes_max: 1 << 20 }.aggregate(&words(input));
 }
 
 pub(super) fn pipeline_seeds() -> Vec<Vec<u8>> {

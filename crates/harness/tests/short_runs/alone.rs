@@ -27,13 +27,13 @@ fn pressure() {
 
 #[test]
 #[ignore = "long"]
-fn redis_pressure() {
+fn proof_of_redis_pressure() {
     expect_no_faults("redis-pressure --clients 500 --nodes 1");
 }
 
 #[test]
 #[ignore = "needs root, e2fsprogs, /dev/fuse and a memory cgroup"]
-fn cold() {
+fn proof_of_cold() {
     // On so slow a disk, reads overlap even if the processor is slow. Most puts need no read, so
     // that takes many clients.
     let report =
@@ -49,7 +49,7 @@ fn cold() {
 
 #[test]
 #[ignore = "needs root and a memory cgroup"]
-fn undeclared_keys() {
+fn proof_of_undeclared_keys() {
     expect_no_faults("linear-work --keys 1000 --only undeclared-keys");
 }
 
@@ -78,7 +78,7 @@ fn cache() {
 /// Unoptimized and beside three other runs, its scripts need their whole timeout.
 #[test]
 #[ignore = "needs root, a memory cgroup and crates/harness/apps/install"]
-fn backlogs() {
+fn proof_of_backlogs() {
     expect_no_faults(
         "backlogs --nodes 1 --jobs 7000 --results 8000 --keys 34000 --moved-mb 17 \
          --subscriptions 20000 --list-mb 70",

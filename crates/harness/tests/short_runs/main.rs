@@ -1,5 +1,7 @@
 //! Short versions of the harness's runs, with the same checks. Each one fails if its fault did not
 //! happen. Only `cut-off` is too short for snapshots.
+//!
+//! The slowest ones begin with `proof_of_`, and run with `cargo xtask long-tests proofs`.
 #![allow(clippy::disallowed_methods, reason = "real processes and files")]
 
 mod alone;
@@ -75,7 +77,7 @@ fn standby() {
 
 #[test]
 #[ignore = "long"]
-fn backup_memory() {
+fn proof_of_backup_memory() {
     expect_no_faults(
         "backup-memory --nodes 1 --shards 2 --clients 4 --duration 500ms --data-mib 300",
     );
@@ -123,7 +125,7 @@ fn moves() {
 
 #[test]
 #[ignore = "needs root, iproute2 and iptables"]
-fn churn() {
+fn proof_of_churn() {
     expect_no_faults(
         "churn --duration 15s --nodes 4 --clients 12 --keys 12 --ballast-keys 500 --pause 1s",
     );
@@ -132,7 +134,7 @@ fn churn() {
 /// Each event once.
 #[test]
 #[ignore = "needs root and e2fsprogs"]
-fn pairs() {
+fn proof_of_pairs() {
     expect_no_faults(
         "pairs --pairs \
          restore+restart,growth+damage,shrink+upgrade,move+tls-renewal,split+full-disk,\
@@ -174,25 +176,25 @@ fn one_way_cut_causes_no_error() {
 
 #[test]
 #[ignore = "needs apt's package lists"]
-fn resize() {
+fn proof_of_resize() {
     expect_no_faults("resize --clients 8 --packages 1000 --pause 1s");
 }
 
 #[test]
 #[ignore = "needs apt's package lists"]
-fn grow() {
+fn proof_of_grow() {
     expect_no_faults("grow --load-mib 32 --packages 1000 --pause 500ms --settle-time-max 2m");
 }
 
 #[test]
 #[ignore = "long"]
-fn split_kill() {
+fn proof_of_split_kill() {
     expect_no_faults("split-kill --rounds 4 --ballast-keys 1500 --bytes-per-second 1048576");
 }
 
 #[test]
 #[ignore = "long"]
-fn damage() {
+fn proof_of_damage() {
     expect_no_faults("damage --rounds 4 --keys 300 --seed 5");
 }
 
@@ -222,7 +224,7 @@ fn scan() {
 
 #[test]
 #[ignore = "needs apt's package lists"]
-fn bulk() {
+fn proof_of_bulk() {
     expect_no_faults("bulk --packages 20000");
 }
 
@@ -264,7 +266,7 @@ fn busy_index() {
 
 #[test]
 #[ignore = "needs root and a memory cgroup"]
-fn large_searches() {
+fn proof_of_large_searches() {
     expect_no_faults_in_cgroups("large-searches --keys 5000 --clients 3");
 }
 
@@ -297,7 +299,7 @@ fn vector_search() {
 /// Each kind of fault once.
 #[test]
 #[ignore = "needs root, iptables, a memory cgroup and crates/harness/apps/install"]
-fn soak() {
+fn proof_of_soak() {
     expect_no_faults_in_cgroups(
         "soak --duration 1s --nodes 3 --shards 2 --pause 1s --tellers 2 --think-time 200ms \
          --ballast-keys 100 --data-mib 1 --only bullmq",
@@ -324,7 +326,7 @@ fn expiry_events() {
 
 #[test]
 #[ignore = "needs root, a memory cgroup and crates/harness/apps/install"]
-fn job_queues() {
+fn proof_of_job_queues() {
     expect_no_faults_in_cgroups("job-queues --duration 1s --pause 3s --think-time 500ms");
 }
 
@@ -337,7 +339,7 @@ fn large_set() {
 /// One case of each kind that can exhaust the memory, or the space of small calls.
 #[test]
 #[ignore = "needs root and a memory cgroup"]
-fn large_commands() {
+fn proof_of_large_commands() {
     expect_no_faults_in_cgroups(
         "large-commands --only watch,large-calls,documents,streams --clients 24",
     );
@@ -345,6 +347,6 @@ fn large_commands() {
 
 #[test]
 #[ignore = "needs root and a memory cgroup"]
-fn linear_work() {
+fn proof_of_linear_work() {
     expect_no_faults_in_cgroups("linear-work --keys 1000 --nodes 1 --only scan,lua-strings,search");
 }

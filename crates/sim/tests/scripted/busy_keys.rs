@@ -226,7 +226,7 @@ fn no_wait_ends_by_a_timer() {
 
 #[test]
 #[ignore = "long"]
-fn no_wait_ends_by_a_timer_in_many_loads() {
+fn proof_of_many_loads_in_which_no_wait_ends_by_a_timer() {
     let faults = Vec::from_iter(find_faults(6..50));
     assert!(faults.is_empty(), "{faults:#?}");
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 #[test]
 #[ignore = "long"]
-fn thousand_nodes_double_and_lose_a_zone() {
+fn proof_of_a_thousand_nodes_that_double_and_lose_a_zone() {
     let size = FleetSize { nodes: 1_000, zones: 10, shards: 16_384 };
     let mut nodes = Vec::new();
     let result = scale::run(0, size, &mut |result| {

@@ -292,7 +292,7 @@ fn groups_continue_after_recovery_of_lost_quorum() {
 /// migrations.
 #[test]
 #[ignore = "long"]
-fn each_slot_has_one_owner_after_recovery_during_migrations() {
+fn proof_of_one_owner_for_each_slot_after_recovery_during_migrations() {
     for seed in 0..MIGRATION_SEEDS {
         let (mut rng, mut scenario) = (Rng::new(seed), scenario(seed));
         scenario.family = Family::Split;

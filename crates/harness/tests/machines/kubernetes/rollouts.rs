@@ -29,7 +29,7 @@ fn replace(api: &ApiServer, kubelet: &mut Kubelet, number: usize) {
 
 #[test]
 #[ignore = "needs root, iproute2, curl, git, openssl, Helm, Kubernetes and etcd"]
-fn upgrade_with_any_pod_down_never_stops_writes() {
+fn proof_of_writes_during_an_upgrade_with_any_pod_down() {
     let api = start_control_plane();
     install_earlier_chart(&api, "");
     let mut kubelet = Kubelet::start(&api, 3);
