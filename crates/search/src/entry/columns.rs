@@ -7,7 +7,7 @@ use std::ops::Range;
 
 /// Longer values come from their documents.
 pub(super) const VALUE_BYTES_MAX: usize = 256;
-/// The store caches no longer row.
+/// A page stays within the size of the chunks of long values.
 const CODE_PAGE_BYTES: usize = flotilla_types::CHUNK_BYTES - 1_024;
 /// The most bytes of a page for a cell, besides its content.
 const CELL_OVERHEAD: usize = 6;
