@@ -15,6 +15,18 @@ pub struct Limits {
     pub value_bytes_max: usize,
     /// A time to live must not overflow from now.
     pub now: Timestamp,
+    pub access: ValueAccess,
+}
+
+/// How a command such as `GETBIT` reads a part of a value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ValueAccess {
+    /// Its shard sends it. It should be short, unless it is the reply.
+    Ranges,
+    /// The command already runs in a call, which has whole values.
+    WholeInCall,
+    /// The cluster lacks `Feature::PartsOfValues`.
+    NeedsCall,
 }
 
 /// The arguments after the name of a command. Their number matches its arity.
@@ -90,6 +102,18 @@ impl Arguments<'_> {
 
 pub(crate) fn plan(operations: Vec<Operation>, shape: Shape) -> ParseResult {
     Ok(Parsed::Keys(Plan { operations, shape }))
+}
+
+/// The same for operations on parts of a value.
+pub(crate) fn plan_of_parts(
+    arguments: &Arguments,
+    operations: Vec<Operation>,
+    shape: Shape,
+) -> ParseResult {
+    if arguments.limits.access == ValueAccess::NeedsCall {
+        return Ok(Parsed::NeedsExecutor);
+    }
+    plan(operations, shape)
 }
 
 /// The number of a database.

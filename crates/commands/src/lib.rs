@@ -47,7 +47,7 @@ pub mod testing;
 pub mod transfer;
 mod tree;
 
-pub use arguments::Limits;
+pub use arguments::{Limits, ValueAccess};
 pub use blocking::{Awaited, Blocking};
 pub use context::{Context, Row, Stop, damage_text};
 pub use error_kind::ErrorKind;

@@ -88,6 +88,11 @@ pub trait Source {
     fn wait_for(&self, _pages: &BTreeMap<Key, WantedPage>, _step: Step, _round: usize) {}
 
     fn end_command(&self) {}
+
+    /// Whether a run that has used its time may get more, because no other call waits for it.
+    fn has_spare_time(&self) -> bool {
+        false
+    }
 }
 
 /// A part of a call that can run again alone.

@@ -138,4 +138,13 @@ impl Parsed {
             _ => &[],
         }
     }
+
+    /// Whether it is a `SETBIT`, or a `BITFIELD` that writes.
+    #[inline]
+    pub fn edits_bits(&self) -> bool {
+        let Parsed::Keys(Plan { operations, shape: crate::Shape::Bits(_) }) = self else {
+            return false;
+        };
+        operations.iter().any(|operation| operation.mutation().is_some())
+    }
 }

@@ -72,7 +72,11 @@ mod tests {
 
     #[test]
     fn plain_command_has_the_plan_that_its_parser_makes() {
-        let limits = Limits { value_bytes_max: 19, now: Timestamp(1 << 40) };
+        let limits = Limits {
+            value_bytes_max: 19,
+            now: Timestamp(1 << 40),
+            access: crate::ValueAccess::Ranges,
+        };
         let long = "k".repeat(KEY_BYTES_MAX + 1);
         let times = ["0", "-1", "7", "07", "9223372036854775", "9223372036854775807"];
         let arguments = [&["", "k", &long, "EX", "px", "EXAT", "NX", "GET"][..], &times].concat();

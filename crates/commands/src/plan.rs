@@ -1,7 +1,7 @@
 //! A command for keys as operations, and the reply that follows from their results.
 
 use crate::error_kind::WRONG_TYPE;
-use bytes::Bytes;
+use crate::families::bitmap::BitReply;
 use flotilla_api::redis::OUTCOME_UNKNOWN;
 use flotilla_api::redis::Value;
 use flotilla_types::{Head, MutationResult, Operation, OperationResult, WriteRefusal};
@@ -23,8 +23,9 @@ pub enum Shape {
     /// The result of the only get.
     Value,
     Values,
-    /// The first and the last position. Negative ones count from the end.
-    Range(i64, i64),
+    /// Like `Value`, but empty if the key is absent.
+    Range,
+    Bits(Box<BitReply>),
     /// The number of keys that exist, or were deleted.
     Count,
     Sum,
@@ -80,9 +81,8 @@ impl Shape {
             Shape::Changed => Value::Integer(holds.into()),
             Shape::Value => value.map_or(Value::Null, Value::Bulk),
             Shape::Values => Value::Array(results.iter().map(string_or_null).collect()),
-            Shape::Range(first, last) => {
-                Value::Bulk(range_of(&value.unwrap_or_default(), first, last))
-            }
+            Shape::Range => Value::Bulk(value.unwrap_or_default()),
+            Shape::Bits(reply) => reply.of(results),
             Shape::Count => Value::Integer(count),
             Shape::Sum => Value::Integer(sum),
             Shape::Length => Value::Integer(head.map_or(0, |head| head.value_bytes.into())),
@@ -96,7 +96,10 @@ impl Shape {
     }
 
     fn needs_string(&self) -> bool {
-        matches!(self, Shape::Value | Shape::Range(..) | Shape::Length | Shape::IfPresent(_))
+        matches!(
+            self,
+            Shape::Value | Shape::Range | Shape::Bits(_) | Shape::Length | Shape::IfPresent(_)
+        )
     }
 }
 
@@ -105,18 +108,6 @@ fn string_or_null(result: &OperationResult) -> Value {
         OperationResult::Value { tag, value, .. } if tag.is_string() => Value::Bulk(value.clone()),
         _ => Value::Null,
     }
-}
-
-fn range_of(value: &Bytes, first: i64, last: i64) -> Bytes {
-    let position =
-        |at: i64| if at < 0 { (value.len() as i64 + at).max(0) as usize } else { at as usize };
-    let (start, end) = (position(first), (position(last) + 1).min(value.len()));
-    if start >= end || (last < first && first < 0) {
-        return Bytes::new();
-    }
-    // A short slice would keep the whole value in memory, and count only as its own length.
-    let is_short = end - start < value.len() / 2;
-    if is_short { Bytes::copy_from_slice(&value[start..end]) } else { value.slice(start..end) }
 }
 
 pub(crate) fn refusal_reply(refusal: WriteRefusal) -> Value {

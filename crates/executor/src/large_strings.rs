@@ -1,4 +1,5 @@
-//! Keeps a large string off the network when a command such as `GETBIT` needs only a part of it.
+//! Keeps a large value off the network when a call returns only a small part of it, such as a path
+//! of a document or the count of its bits.
 //!
 //! A follower asks the leader for the version, and takes the value from its own replica. If that
 //! has another version, or the node has no replica, the command runs at the leader.
@@ -19,7 +20,7 @@ const COPIED_KEYS_MAX: usize = 8;
 
 /// The most bytes that a node fetches from others for these commands. `None` if there is no limit:
 /// they need their whole values, or the node leads all keys.
-pub fn fetch_limit<'a>(
+pub(crate) fn fetch_limit<'a>(
     node: &dyn Gateway,
     mut commands: impl Iterator<Item = &'static Command>,
     keys: impl Iterator<Item = &'a Key> + Clone,

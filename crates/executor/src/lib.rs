@@ -35,7 +35,6 @@ pub use client::{
 pub use fetch::first_rows;
 pub use flotilla_commands::NoReplicas;
 pub use host::{Host, Options};
-pub use large_strings::fetch_limit;
 pub use purger::purge;
 pub use read::{read, read_with};
 pub use scheduler::{Executor, SharedState, SlowResult, SlowRun};

@@ -289,7 +289,7 @@ mod tests {
                 add(&mut sizes, ValueType::Json, &key, &value);
                 let value = Bytes::from(value);
                 let head = KeyHead::of_value(Version(1), Tag::of(ValueType::Json), &value, None);
-                shard.keys.insert(Key::new(key).unwrap(), Stored { head, value });
+                shard.keys.insert(Key::new(key).unwrap(), Stored::new(head, value));
             }
             shard.add_index(&words_of(&definition));
             while shard.step(Work::All) {}

@@ -119,6 +119,12 @@ impl Response {
         Response { outcome: Some(failure.outcome), ..Response::problem(&problem_of(failure)) }
     }
 
+    /// For `HEAD`, which states only the length of the body.
+    pub(super) fn with_unsent_body(self, length: u64) -> Response {
+        let end = std::future::ready(Step { bytes: Default::default(), next: Next::End });
+        Response { stream: Some(Box::pin(end)), stream_length: Some(length), ..self }
+    }
+
     pub(super) fn with_etag(mut self, version: Option<Version>) -> Response {
         self.etag = version;
         self

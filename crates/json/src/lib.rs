@@ -1,20 +1,22 @@
 //! JSON documents, and the paths that select their values (decision 111).
 //!
-//! A document is stored as compact text. [`Value::parse`] reads it, [`Path::select`] finds values
-//! in it, and [`Value::to_text`] prints them. All functions are pure, and their time and memory
-//! are bounded for any input.
+//! A document is stored as compact text. [`Path::select`] finds values in that text,
+//! [`Value::parse`] reads one, and [`Value::to_text`] prints it. All functions are pure, and their
+//! time and memory are bounded for any input.
 
+mod merge;
 mod path;
 mod read;
 #[cfg(test)]
 mod tests;
+pub mod text;
 mod value;
 mod write;
 
-pub use path::{Location, Path, Work};
+pub use path::{Match, Path, Work};
 pub use read::{compact, memory_bytes_to_parse};
 pub use value::{Number, Size, Value};
-pub use write::Layout;
+pub use write::{Layout, write_name};
 
 /// The most arrays and objects around a value. Clients that use `serde_json` read no more.
 pub const DEPTH_MAX: usize = 127;
@@ -25,7 +27,7 @@ pub const PATH_BYTES_MAX: usize = 16 << 10;
 pub const PATH_NESTING_MAX: usize = 12;
 /// The most regular expressions in a path.
 pub const PATTERNS_MAX: usize = 8;
-/// The most steps of a [`Work`]. A step visits one value, or compares a few bytes.
+/// The most steps of a [`Work`]. A step visits one value, or skips or compares some bytes.
 pub const STEPS_MAX: usize = 5_000_000;
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -1,7 +1,7 @@
 //! Parses the text of a document (RFC 8259).
 
 use crate::value::order_by_name;
-use crate::{DEPTH_MAX, Error, Layout, Number, Size, VALUES_MAX, Value};
+use crate::{DEPTH_MAX, Error, Number, Size, VALUES_MAX, Value};
 use std::mem;
 
 /// An object of this size is searched for repeated names without sorting.
@@ -42,7 +42,7 @@ pub fn compact(text: &[u8], bytes_max: usize) -> Result<Vec<u8>, Error> {
         return Err(Error::TooLarge(bytes_max));
     }
     let mut out = Vec::with_capacity(text.len());
-    Value::read(text, LargeIntegers::Refused)?.write(&mut out, Layout::COMPACT, bytes_max)?;
+    Value::read(text, LargeIntegers::Refused)?.write(&mut out, bytes_max)?;
     Ok(out)
 }
 
@@ -51,7 +51,7 @@ pub fn memory_bytes_to_parse(text: &[u8]) -> usize {
     // One of these bytes precedes each value except the first.
     let separators = text.iter().filter(|byte| matches!(byte, b',' | b'[' | b'{')).count();
     let values = VALUES_MAX.min(separators + 1);
-    Size { values, depth: 0, string_bytes: text.len() }.memory_bytes()
+    Size { values, string_bytes: text.len() }.memory_bytes()
 }
 
 /// Those beyond 64 bits that a float does not print again.

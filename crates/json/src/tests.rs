@@ -12,9 +12,9 @@ fn parse(text: &str) -> Result<Value, Error> {
 }
 
 fn select(path: &str, document: &str) -> Result<String, Error> {
-    let document = parse(document)?;
-    let values = Path::parse(path.as_bytes())?.select(&document)?;
-    Ok(values.into_iter().map(Value::to_text).collect::<Vec<_>>().join(" "))
+    let text = parse(document)?.to_text();
+    let matches = Path::parse(path.as_bytes())?.select(text.as_bytes(), &mut Work::default())?;
+    Ok(matches.into_iter().map(|found| &text[found.value]).collect::<Vec<_>>().join(" "))
 }
 
 fn nested(depth: usize) -> String {
@@ -47,11 +47,15 @@ fn invalid_text_names_its_offset() {
 
 #[test]
 fn documents_end_at_their_limits() {
-    assert_eq!(parse(&nested(DEPTH_MAX)).unwrap().size().check(), Ok(()));
+    assert!(parse(&nested(DEPTH_MAX)).is_ok());
     assert_eq!(parse(&nested(DEPTH_MAX + 1)), Err(Error::TooDeep));
     let zeros = |count: usize| format!("[{}0]", "0,".repeat(count - 1));
     assert_eq!(parse(&zeros(VALUES_MAX - 1)).unwrap().size().values, VALUES_MAX);
     assert_eq!(parse(&zeros(VALUES_MAX)), Err(Error::TooManyValues));
+    for text in [nested(DEPTH_MAX), nested(DEPTH_MAX + 1), zeros(VALUES_MAX - 1), zeros(VALUES_MAX)]
+    {
+        assert_eq!(text::check_size(text.as_bytes()), parse(&text).map(drop));
+    }
     assert_eq!(compact(b"[ 1]", 4), Ok(b"[1]".to_vec()));
     assert_eq!(compact(b"[ 1]", 3), Err(Error::TooLarge(3)));
     assert_eq!(compact(b"1e3", 3), Err(Error::TooLarge(3)));
@@ -59,10 +63,9 @@ fn documents_end_at_their_limits() {
 
 #[test]
 fn layout_indents_all_but_empty_values() {
-    let mut out = Vec::new();
     let layout = Layout { indent: b">", newline: b"|", space: b"_" };
-    parse(r#"{"a":[1,{}],"b":[]}"#).unwrap().write(&mut out, layout, 100).unwrap();
-    assert_eq!(out, br#"{|>"a":_[|>>1,|>>{}|>],|>"b":_[]|}"#);
+    let out = layout.apply(br#"{"a":[10,{}],"[,:":[]}"#, 100).unwrap();
+    assert_eq!(out, br#"{|>"a":_[|>>10,|>>{}|>],|>"[,:":_[]|}"#);
 }
 
 #[test]
@@ -229,16 +232,38 @@ fn deepest_path_fits_a_small_stack() {
     thread.unwrap().join().unwrap();
 }
 
-#[test]
-fn locations_lead_to_the_selected_values() {
-    let mut document = parse(SHOP).unwrap();
-    let path = Path::parse(b"$..*").unwrap();
-    let values: Vec<Value> = path.select(&document).unwrap().into_iter().cloned().collect();
-    let locations = path.locate(&document, &mut Work::default()).unwrap();
-    assert_eq!(locations.len(), document.size().values - 1);
-    for (location, value) in locations.iter().zip(&values) {
-        assert_eq!(document.at_mut(location).unwrap(), value);
+/// Names and strings with the bytes that delimit values.
+fn any_value() -> impl Strategy<Value = Value> {
+    const TEXT: &str = r#"[\[\]{},:"\\é\na]{0,12}"#;
+    let scalar = prop_oneof![
+        Just(Value::Null),
+        any::<i64>().prop_map(|number| Value::Number(Number::Integer(number))),
+        TEXT.prop_map(Value::String),
+    ];
+    scalar.prop_recursive(4, 30, 4, |inner| {
+        prop_oneof![
+            prop::collection::vec(inner.clone(), 0..4).prop_map(Value::Array),
+            prop::collection::btree_map(TEXT, inner, 0..4)
+                .prop_map(|members| Value::Object(members.into_iter().collect())),
+        ]
+    })
+}
+
+/// The path of each value, and its text.
+fn all_paths(path: String, value: &Value, all: &mut Vec<(String, String)>) {
+    let steps: Vec<(String, &Value)> = match value {
+        Value::Array(elements) => {
+            elements.iter().zip(0..).map(|(v, at)| (at.to_string(), v)).collect()
+        }
+        Value::Object(members) => {
+            members.iter().map(|(name, v)| (Value::String(name.clone()).to_text(), v)).collect()
+        }
+        _ => Vec::new(),
+    };
+    for (step, child) in steps {
+        all_paths(format!("{path}[{step}]"), child, all);
     }
+    all.push((path, value.to_text()));
 }
 
 proptest! {
@@ -259,11 +284,29 @@ proptest! {
         let ours = parse(&text).ok();
         prop_assert_eq!(ours.is_some(), theirs.is_some());
         if let (Some(ours), Some(theirs)) = (ours, theirs) {
-            prop_assert_eq!(ours.type_name() == "integer", theirs.is_i64() || theirs.is_u64());
+            let is_integer = text::type_name(ours.to_text().as_bytes()) == "integer";
+            prop_assert_eq!(is_integer, theirs.is_i64() || theirs.is_u64());
             prop_assert!(ours.size().memory_bytes() <= memory_bytes_to_parse(text.as_bytes()));
             if theirs.is_string() {
                 prop_assert_eq!(ours.to_text(), theirs.to_string());
             }
+        }
+    }
+
+    #[test]
+    fn each_value_is_found_in_the_text(document in any_value()) {
+        let text = document.to_text();
+        let mut all = Vec::new();
+        all_paths("$".to_owned(), &document, &mut all);
+        for (path, expected) in &all {
+            prop_assert_eq!(&select(path, &text).unwrap(), expected, "{}", path);
+        }
+        let every = Path::parse(b"$..*").unwrap();
+        let matches = every.select(text.as_bytes(), &mut Work::default()).unwrap();
+        prop_assert_eq!(matches.len(), all.len() - 1);
+        // A damaged text must not cause a panic.
+        for end in 0..text.len() {
+            let _ = every.select(&text.as_bytes()[..end], &mut Work::default());
         }
     }
 

@@ -1,8 +1,6 @@
 //! A parsed value.
 
-use crate::{DEPTH_MAX, Error, VALUES_MAX};
 use std::cmp::Ordering;
-use std::collections::BTreeMap;
 
 /// `==` also compares the order of members, and the kinds of numbers. [`Value::equals`] does not.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -26,12 +24,10 @@ pub enum Number {
     Float(f64),
 }
 
-/// What the limits of a document count.
+/// What the memory of a value depends on.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Size {
     pub values: usize,
-    /// 0 for a scalar.
-    pub depth: usize,
     /// Of all strings and names.
     pub string_bytes: usize,
 }
@@ -70,42 +66,6 @@ impl Number {
 }
 
 impl Value {
-    /// The reply to `JSON.TYPE`.
-    pub fn type_name(&self) -> &'static str {
-        match self {
-            Value::Null => "null",
-            Value::Bool(_) => "boolean",
-            Value::Number(Number::Float(_)) => "number",
-            Value::Number(_) => "integer",
-            Value::String(_) => "string",
-            Value::Array(_) => "array",
-            Value::Object(_) => "object",
-        }
-    }
-
-    /// The element or member at this position.
-    pub fn child(&self, position: usize) -> Option<&Value> {
-        match self {
-            Value::Array(elements) => elements.get(position),
-            Value::Object(members) => members.get(position).map(|(_, value)| value),
-            _ => None,
-        }
-    }
-
-    /// The elements of an array, or the values of an object.
-    pub fn children(&self) -> impl Iterator<Item = &Value> {
-        (0..).map_while(|position| self.child(position))
-    }
-
-    /// The value at a [`crate::Location`].
-    pub fn at_mut(&mut self, location: &[u32]) -> Option<&mut Value> {
-        location.iter().try_fold(self, |value, &position| match value {
-            Value::Array(elements) => elements.get_mut(position as usize),
-            Value::Object(members) => members.get_mut(position as usize).map(|(_, value)| value),
-            _ => None,
-        })
-    }
-
     /// Whether both have the same meaning: `1` equals `1.0`, and members may have any order.
     pub fn equals(&self, other: &Value) -> bool {
         match (self, other) {
@@ -121,48 +81,20 @@ impl Value {
         }
     }
 
-    /// Applies a merge patch (RFC 7396).
-    pub fn merge(&mut self, patch: &Value) {
-        let Value::Object(changes) = patch else { return self.clone_from(patch) };
-        let mut members = match std::mem::take(self) {
-            Value::Object(members) => members,
-            _ => Vec::new(),
-        };
-        let mut unused: BTreeMap<&str, &Value> =
-            changes.iter().map(|(name, change)| (name.as_str(), change)).collect();
-        members.retain_mut(|(name, value)| match unused.remove(name.as_str()) {
-            Some(Value::Null) => false,
-            Some(change) => {
-                value.merge(change);
-                true
-            }
-            None => true,
-        });
-        for (name, change) in changes {
-            if *change != Value::Null && unused.contains_key(name.as_str()) {
-                let mut value = Value::Null;
-                value.merge(change);
-                members.push((name.clone(), value));
-            }
-        }
-        *self = Value::Object(members);
-    }
-
     pub fn size(&self) -> Size {
         let mut size = Size { values: 1, ..Size::default() };
+        let mut add = |child: &Value, name_bytes: usize| {
+            let child = child.size();
+            size.values += child.values;
+            size.string_bytes += name_bytes + child.string_bytes;
+        };
         match self {
             Value::String(text) => size.string_bytes = text.len(),
-            Value::Array(_) => size.depth = 1,
+            Value::Array(elements) => elements.iter().for_each(|element| add(element, 0)),
             Value::Object(members) => {
-                size.depth = 1;
-                size.string_bytes = members.iter().map(|(name, _)| name.len()).sum();
+                members.iter().for_each(|(name, value)| add(value, name.len()))
             }
             _ => {}
-        }
-        for child in self.children().map(Value::size) {
-            size.values += child.values;
-            size.depth = size.depth.max(child.depth + 1);
-            size.string_bytes += child.string_bytes;
         }
         size
     }
@@ -172,18 +104,6 @@ impl Size {
     /// The most memory of a value besides its strings: a member with its name, the spare room of
     /// its object, and the smallest blocks of the allocator.
     const VALUE_BYTES: usize = 112;
-
-    /// # Errors
-    /// If a document of this size could not be parsed.
-    pub fn check(self) -> Result<(), Error> {
-        if self.depth > DEPTH_MAX {
-            return Err(Error::TooDeep);
-        }
-        if self.values > VALUES_MAX {
-            return Err(Error::TooManyValues);
-        }
-        Ok(())
-    }
 
     /// The most memory of such a value.
     pub fn memory_bytes(self) -> usize {

@@ -1,5 +1,6 @@
 //! Prints values.
 
+use crate::text::tokens;
 use crate::{Error, Number, Value};
 use std::io;
 
@@ -15,13 +16,43 @@ pub struct Layout<'a> {
 
 impl Layout<'_> {
     pub const COMPACT: Layout<'static> = Layout { indent: b"", newline: b"", space: b"" };
+
+    /// A compact text with this white space. `None` if that has more than `bytes_max` bytes.
+    pub fn apply(&self, text: &[u8], bytes_max: usize) -> Option<Vec<u8>> {
+        let mut out = Vec::new();
+        let mut writer = Writer { out: &mut out, bytes_max };
+        let mut depth = 0_usize;
+        let mut previous = 0;
+        for token in tokens(text).map(|range| &text[range]) {
+            let follows_opening = matches!(previous, b'[' | b'{');
+            let closes = matches!(token, b"]" | b"}");
+            depth = (depth + usize::from(follows_opening)).saturating_sub(closes.into());
+            if previous == b',' || follows_opening != closes {
+                writer.put(self.newline).ok()?;
+                for _ in 0..if self.indent.is_empty() { 0 } else { depth } {
+                    writer.put(self.indent).ok()?;
+                }
+            } else if previous == b':' {
+                writer.put(self.space).ok()?;
+            }
+            writer.put(token).ok()?;
+            previous = token[0];
+        }
+        Some(out)
+    }
+}
+
+/// Appends the name of a member, and its colon.
+pub fn write_name(name: &str, out: &mut Vec<u8>) {
+    serde_json::to_writer(&mut *out, name).expect("a buffer takes all bytes");
+    out.push(b':');
 }
 
 impl Value {
     /// The compact text. Parsing it gives the same value.
     pub fn to_text(&self) -> String {
         let mut out = Vec::new();
-        self.write(&mut out, Layout::COMPACT, usize::MAX).expect("there is no limit");
+        self.write(&mut out, usize::MAX).expect("there is no limit");
         String::from_utf8(out).expect("strings are UTF-8, and the rest is ASCII")
     }
 
@@ -29,20 +60,19 @@ impl Value {
     ///
     /// # Errors
     /// As soon as `out` would have more than `bytes_max` bytes.
-    pub fn write(&self, out: &mut Vec<u8>, layout: Layout, bytes_max: usize) -> Result<(), Error> {
-        let mut writer = Writer { out, layout, bytes_max };
-        writer.value(self, 0).map_err(|_| Error::TooLarge(bytes_max))
+    pub fn write(&self, out: &mut Vec<u8>, bytes_max: usize) -> Result<(), Error> {
+        let mut writer = Writer { out, bytes_max };
+        writer.value(self).map_err(|_| Error::TooLarge(bytes_max))
     }
 }
 
 struct Writer<'a> {
     out: &'a mut Vec<u8>,
-    layout: Layout<'a>,
     bytes_max: usize,
 }
 
 impl Writer<'_> {
-    fn value(&mut self, value: &Value, depth: usize) -> io::Result<()> {
+    fn value(&mut self, value: &Value) -> io::Result<()> {
         match value {
             Value::Null => self.put(b"null"),
             Value::Bool(true) => self.put(b"true"),
@@ -51,13 +81,11 @@ impl Writer<'_> {
             Value::Number(Number::Unsigned(number)) => Ok(serde_json::to_writer(self, number)?),
             Value::Number(Number::Float(number)) => Ok(serde_json::to_writer(self, number)?),
             Value::String(text) => Ok(serde_json::to_writer(self, text)?),
-            Value::Array(elements) => self
-                .list(*b"[]", elements, depth, |writer, element| writer.value(element, depth + 1)),
-            Value::Object(members) => self.list(*b"{}", members, depth, |writer, (name, value)| {
+            Value::Array(elements) => self.list(*b"[]", elements, Writer::value),
+            Value::Object(members) => self.list(*b"{}", members, |writer, (name, value)| {
                 serde_json::to_writer(&mut *writer, name)?;
                 writer.put(b":")?;
-                writer.put(writer.layout.space)?;
-                writer.value(value, depth + 1)
+                writer.value(value)
             }),
         }
     }
@@ -66,7 +94,6 @@ impl Writer<'_> {
         &mut self,
         [open, close]: [u8; 2],
         items: &[T],
-        depth: usize,
         write_item: impl Fn(&mut Self, &T) -> io::Result<()>,
     ) -> io::Result<()> {
         self.put(&[open])?;
@@ -74,23 +101,9 @@ impl Writer<'_> {
             if position > 0 {
                 self.put(b",")?;
             }
-            self.begin_line(depth + 1)?;
             write_item(self, item)?;
         }
-        if !items.is_empty() {
-            self.begin_line(depth)?;
-        }
         self.put(&[close])
-    }
-
-    fn begin_line(&mut self, depth: usize) -> io::Result<()> {
-        self.put(self.layout.newline)?;
-        if !self.layout.indent.is_empty() {
-            for _ in 0..depth {
-                self.put(self.layout.indent)?;
-            }
-        }
-        Ok(())
     }
 
     fn put(&mut self, bytes: &[u8]) -> io::Result<()> {

@@ -48,6 +48,7 @@ pub(crate) fn context() -> Context {
         peers,
         is_shutting_down: false,
         paused_until: Instant::ZERO,
+        quick_read: Box::new(|_| None),
     }
 }
 

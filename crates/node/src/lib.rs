@@ -1,6 +1,7 @@
 //! All decisions of one node. [`Event`]s go in, [`Effects`] come out, and time is an argument. This
 //! crate has no clock, socket, thread or file. `flotilla-server` runs one node for real,
-//! `flotilla-sim` runs many of them under one seed.
+//! `flotilla-sim` runs many of them under one seed. Only [`turn::QuickRead`] reads the store
+//! directly.
 //!
 //! | Module | Content |
 //! |---|---|
@@ -24,6 +25,7 @@ mod coordinator;
 #[cfg(test)]
 mod fixtures;
 pub mod fuzzing;
+mod log_worker;
 pub mod memory;
 pub mod node;
 mod peers;
@@ -35,6 +37,7 @@ pub mod turn;
 
 pub use boot::check::StartError;
 pub use config::{IndexTuning, NodeConfig};
+pub use log_worker::AppendedJobs;
 pub use memory::{MemoryBudget, MemorySettings};
 pub use node::Node;
 pub use shards::group_view::GroupView;

@@ -284,12 +284,10 @@ impl Request {
     /// Whether its effect depends on the time.
     pub fn needs_time(&self) -> bool {
         let has_ttl = |change: &Change| match change {
-            Change::Edit(edit) => matches!(
-                **edit,
-                Edit::SetDeadline { .. }
-                    | Edit::Store { lifetime: Lifetime::Set(_), .. }
-                    | Edit::Patch { lifetime: Lifetime::Set(_), .. }
-            ),
+            Change::Edit(edit) => {
+                matches!(**edit, Edit::SetDeadline { .. })
+                    || matches!(edit.lifetime(), Some(Lifetime::Set(_)))
+            }
             change => matches!(change, Change::Put { ttl: Some(_), .. }),
         };
         self.has_mutation(|mutation| mutation.request_id.is_some() || has_ttl(&mutation.change))
@@ -389,6 +387,22 @@ impl Request {
 }
 
 impl Reply {
+    /// Whether it answers a write that has changed nothing, and has no values.
+    #[inline]
+    pub fn shows_no_effect(&self) -> bool {
+        use flotilla_types::MutationResult::{ConditionFailed, Deleted};
+        let is_none =
+            |result| matches!(result, ConditionFailed { .. } | Deleted { deleted: false });
+        match self {
+            Reply::Written(result) => is_none(*result),
+            Reply::Transaction(result) => result.results.iter().all(|result| match result {
+                OperationResult::Written(result) => is_none(*result),
+                other => matches!(other, OperationResult::Absent),
+            }),
+            _ => false,
+        }
+    }
+
     /// The length of the values in the reply.
     #[inline]
     pub fn value_bytes(&self) -> usize {

@@ -15,6 +15,8 @@ pub struct NodeStats {
     pub mutations: u64,
     /// Those that delete expired keys.
     pub expired_keys: u64,
+    /// Writes that were answered without an entry.
+    pub writes_without_effect: u64,
     /// Leadership checks for reads.
     pub leadership_checks: u64,
     /// Linearizable reads.

@@ -9,9 +9,9 @@ use crate::tracking::Tracking;
 use crate::{Service, Session, Tools, Transport, TransportError, User, blocking};
 use bytes::Bytes;
 use flotilla_api::redis::{Frame, Reader, Value};
-use flotilla_commands::{Command, Flags, Parsed, Plain};
+use flotilla_commands::{Command, Flags, Parsed, Plain, ValueAccess};
 use flotilla_gateway::Lane;
-use flotilla_types::{Permit, SMALL_BYTES_MAX, Timestamp};
+use flotilla_types::{Feature, Permit, SMALL_BYTES_MAX, Timestamp};
 use std::future::poll_fn;
 
 /// Within one read, a transaction may grow by this much before it is counted again.
@@ -95,6 +95,11 @@ impl<'a> Connection<'a> {
         transport: &mut dyn Transport,
     ) -> Result<(), TransportError> {
         self.session.limits.now = now;
+        if self.session.limits.access == ValueAccess::NeedsCall
+            && self.session.service.node.allows(Feature::PartsOfValues)
+        {
+            self.session.limits.access = ValueAccess::Ranges;
+        }
         self.session.presence.note_input();
         self.session.end_refusal_if_due(transport.replies());
         self.session.subscriptions.end_series();

@@ -234,7 +234,7 @@ impl Service {
 
     /// The reply to the results of a plan. Counts hits and misses.
     pub(crate) fn reply(&self, shape: Shape, results: &[OperationResult]) -> Value {
-        if matches!(shape, Shape::Value | Shape::Values | Shape::Range(..)) {
+        if matches!(shape, Shape::Value | Shape::Values | Shape::Range) {
             for result in results {
                 match result {
                     OperationResult::Value { .. } => self.stats.hits.increment(),

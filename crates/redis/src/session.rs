@@ -64,6 +64,7 @@ impl<'a> Session<'a> {
             limits: Limits {
                 value_bytes_max: service.settings().value_bytes_max,
                 now: Timestamp(0),
+                access: flotilla_commands::ValueAccess::NeedsCall,
             },
             tools,
         }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 const INTERVAL: Duration = Duration::from_millis(100);
 /// With faster syncs, fuller batches save more time than writes lose by waiting for them.
-const SLOW_SYNC: Duration = Duration::from_micros(900);
+pub(crate) const SLOW_SYNC: Duration = Duration::from_micros(900);
 
 #[derive(Default)]
 pub(super) struct DiskPace {

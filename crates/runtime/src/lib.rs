@@ -138,7 +138,10 @@ impl Runtime {
         let pacer_inputs = PacerInputs { log: log.numbers(), rotation: Arc::clone(&rotation) };
         let store = StoreThread::start(parts.store, &readers, context, pacer_inputs);
         let (loop_thread, calls) = Spawner::with_queue();
-        let node = SharedNode::new(parts.node);
+        let mut node = parts.node;
+        let reader = readers.reader();
+        node.set_quick_read(Box::new(move |row| reader.read_quickly(row)));
+        let node = SharedNode::new(node);
         let shared = Arc::new(Shared {
             node,
             mailbox,

@@ -3,10 +3,10 @@
 use crate::Error;
 use crate::hash::Hash;
 use bytes::Bytes;
-use flotilla_json::{PATTERNS_MAX, Path, STEPS_MAX, Value, Work};
+use flotilla_json::{PATTERNS_MAX, Path, STEPS_MAX, Value, Work, memory_bytes_to_parse};
 use flotilla_types::{Timestamp, ValueType};
 use std::borrow::Cow;
-use std::cell::RefCell;
+use std::cell::{Cell, OnceCell, RefCell};
 
 const COMPARISONS_PER_STEP: usize = 16;
 
@@ -21,12 +21,55 @@ pub(crate) struct Document {
 
 enum Stored {
     Hash(Hash),
-    Json {
-        text: Bytes,
-        root: Value,
-    },
+    Json(Json),
     /// With the cause.
     Unusable(String),
+}
+
+#[derive(Default)]
+struct Json {
+    text: Bytes,
+    selected: Selected,
+    /// The bytes of text that have been parsed.
+    parsed_bytes: Cell<usize>,
+    /// Bounds the memory of values that several paths select.
+    copies: RefCell<Work>,
+}
+
+/// The values that paths have selected. The list only grows, so they can be borrowed.
+#[derive(Default)]
+struct Selected(OnceCell<Box<(Vec<Value>, Selected)>>);
+
+impl Json {
+    fn select(&self, path: &Path, work: &mut Work) -> Result<&[Value], flotilla_json::Error> {
+        let mut values = Vec::new();
+        for found in path.select(&self.text, work)? {
+            let text = &self.text[found.value];
+            self.parsed_bytes.update(|bytes| bytes + text.len());
+            // The limits of a document bound its first copy.
+            if self.parsed_bytes.get() > self.text.len() {
+                self.copies.borrow_mut().spend(memory_bytes_to_parse(text) / Work::STEP_BYTES)?;
+            }
+            values.push(Value::parse(text)?);
+        }
+        if values.is_empty() {
+            return Ok(&[]);
+        }
+        let mut last = &self.selected;
+        while let Some(next) = last.0.get() {
+            last = &next.1;
+        }
+        Ok(&last.0.get_or_init(|| Box::new((values, Selected::default()))).0)
+    }
+}
+
+impl Drop for Selected {
+    /// Without recursion.
+    fn drop(&mut self) {
+        while let Some(mut next) = self.0.take() {
+            self.0 = std::mem::take(&mut next.1.0);
+        }
+    }
 }
 
 /// The name of a hash's field, or a path.
@@ -40,7 +83,7 @@ pub(crate) enum Found<'a> {
     Nothing,
     Bytes(&'a Bytes),
     /// At least one.
-    Json(Vec<&'a Value>),
+    Json(&'a [Value]),
 }
 
 impl Found<'_> {
@@ -49,7 +92,7 @@ impl Found<'_> {
         match self {
             Found::Nothing => None,
             Found::Bytes(bytes) => Some((*bytes).clone()),
-            Found::Json(values) => match values[0] {
+            Found::Json(values) => match &values[0] {
                 Value::Null => None,
                 Value::Bool(is_true) => Some(if *is_true { "1" } else { "0" }.into()),
                 Value::String(string) => Some(string.clone().into()),
@@ -104,10 +147,7 @@ impl Document {
     }
 
     pub(crate) fn of_json(text: &Bytes) -> Document {
-        match Value::parse(text) {
-            Ok(root) => Document::new(Stored::Json { text: text.clone(), root }),
-            Err(_) => Document::unusable("the document is invalid"),
-        }
+        Document::new(Stored::Json(Json { text: text.clone(), ..Json::default() }))
     }
 
     /// For a value that cannot be read. Each index rejects it.
@@ -156,9 +196,9 @@ impl Document {
                 field.map_or(Found::Nothing, |(_, value)| Found::Bytes(value))
             }
             Stored::Hash(_) | Stored::Unusable(_) => Found::Nothing,
-            Stored::Json { root, .. } => {
+            Stored::Json(json) => {
                 let path = location.path.as_ref().expect("an index of documents has paths");
-                let values = self.attempt(|work| path.select_within(root, work));
+                let values = self.attempt(|work| json.select(path, work));
                 values.filter(|values| !values.is_empty()).map_or(Found::Nothing, Found::Json)
             }
         }
@@ -192,7 +232,7 @@ impl Document {
     pub(crate) fn whole(&self) -> Cow<'_, [(Bytes, Bytes)]> {
         match &self.stored {
             Stored::Hash(hash) => Cow::Borrowed(&hash.fields),
-            Stored::Json { text, .. } => Cow::Owned(vec![("$".into(), text.clone())]),
+            Stored::Json(Json { text, .. }) => Cow::Owned(vec![("$".into(), text.clone())]),
             Stored::Unusable(_) => Cow::Borrowed(&[]),
         }
     }

@@ -156,7 +156,7 @@ impl<'a> Fields<'a> {
                 Values::of_bytes(bytes, &definition.kind)
             }
             Found::Json(selected) if selected.iter().all(|value| self.pay_for_json(value)) => {
-                Values::of_json(&selected, &definition.kind)
+                Values::of_json(selected, &definition.kind)
             }
             _ => Some(Values::Missing),
         };
@@ -196,10 +196,10 @@ impl<'a> Values<'a> {
     }
 
     /// Nulls are skipped.
-    fn of_json(selected: &[&'a Value], kind: &Kind) -> Option<Values<'a>> {
-        let items_of = |value: &&'a Value| match value {
+    fn of_json(selected: &'a [Value], kind: &Kind) -> Option<Values<'a>> {
+        let items_of = |value: &'a Value| match value {
             Value::Array(items) if !is_vector(items, kind) => items.as_slice(),
-            _ => std::slice::from_ref(*value),
+            _ => std::slice::from_ref(value),
         };
         let items = selected.iter().flat_map(items_of).filter(|item| **item != Value::Null);
         let tag = |item: &'a Value| match item {

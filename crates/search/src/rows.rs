@@ -96,7 +96,7 @@ pub struct Listing {
 }
 
 /// With its pages.
-pub(crate) fn value_bytes(Stored { head, value }: &Stored) -> usize {
+pub(crate) fn value_bytes(Stored { head, value, .. }: &Stored) -> usize {
     value.len().saturating_add(Pages::bytes_below(head.tag, value) as usize)
 }
 
@@ -122,7 +122,7 @@ pub(crate) fn read_document(
     key: &Key,
     stored: &Stored,
 ) -> Result<Document, Stop> {
-    let Stored { head, value } = stored;
+    let Stored { head, value, .. } = stored;
     if head.tag.value_type == ValueType::Json {
         return Ok(Document::of_json(value));
     }

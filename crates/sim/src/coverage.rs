@@ -72,6 +72,10 @@ flotilla_types::listed_enum! {
         IndexRows,
         /// A node answered a forwarded request.
         Forward,
+        /// A sync of a log began while another one was running.
+        OverlappingSyncs,
+        /// A leader answered a write without an effect, and appended no entry.
+        NoEffect,
         /// A leader read entries from its disk for a follower.
         LogRead,
         Election,

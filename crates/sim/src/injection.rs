@@ -65,7 +65,11 @@ impl World {
         let others = || (0..self.hosts.len()).filter(move |other| *other != host);
         match fault {
             Fault::Crash if self.is_member(host) && self.rng.faults.chance(1, 3) => {
-                return self.hosts[host].disk.fail_sync_dir(true);
+                let fails_log = self.scenario.overlaps_syncs && self.rng.faults.chance(1, 2);
+                return match self.hosts[host].running() {
+                    Some(running) if fails_log => running.log_threads.fails_next_sync = true,
+                    _ => self.hosts[host].disk.fail_sync_dir(true),
+                };
             }
             Fault::Crash => {
                 let power_lost = self.rng.faults.chance(1, 2);
@@ -392,9 +396,9 @@ impl World {
         host.flipped_rows.clear();
     }
 
-    /// A process dies after it created or renamed files and before it synced the directory. It
-    /// restarts, and then its machine loses power.
-    pub(crate) fn die_before_sync_dir(&mut self, number: HostNumber) {
+    /// A process dies of a failed sync of its log, or of the directory with new files. It restarts,
+    /// and then its machine loses power.
+    pub(crate) fn die_before_power_loss(&mut self, number: HostNumber) {
         self.kill(number, false);
         self.schedule(ms(10), SimEvent::Start(number, self.hosts[number].incarnation));
         let after = ms(self.rng.faults.between(100, 3_000));
@@ -501,6 +505,9 @@ impl World {
             host.slow_store = (Moment(0), 1);
             host.sickness = Sickness::default();
             host.disk.fail_sync_dir(false);
+            if let Some(running) = host.running() {
+                running.log_threads.fails_next_sync = false;
+            }
             if host.process.is_none() {
                 self.schedule(ms(10), SimEvent::Start(number, self.hosts[number].incarnation));
             }

@@ -141,6 +141,7 @@ pub struct Scenario {
     pub small_bytes_max: usize,
     /// Latency of a synced log write.
     pub disk: Latency,
+    pub overlaps_syncs: bool,
     /// Latency of a store job.
     pub store: Latency,
     /// Maximum error of the speed of monotonic clocks, in millionths.
@@ -187,7 +188,7 @@ impl Scenario {
                 segment_count_max: rng.between(2, 8),
                 spare_count_max: rng.below(3) as usize,
                 first_segment: 1 + (seed << 32),
-                cuts_below_sync_mark: plant == Some(PlantedFault::CutBelowSyncMark),
+                planted_fault: plant,
             },
             workload: draw_workload(&mut rng),
             tellers: 0,
@@ -200,6 +201,8 @@ impl Scenario {
             has_random_hints: seed % 5 == 2 && family != Family::Networks,
             small_bytes_max: 1 << rng.between(8, 13),
             disk: Latency { min_us: rng.between(20, 300), max_us: rng.between(400, 12_000) },
+            // With that bug, the checkpoints sync the log.
+            overlaps_syncs: seed / 2 % 2 == 1 && plant != Some(PlantedFault::AcknowledgeBeforeSync),
             store: Latency { min_us: rng.between(5, 100), max_us: rng.between(150, 4_000) },
             drift_ppm_max: *rng.pick(&[0, 50, 500, 5_000]).expect("not empty"),
         };
@@ -267,6 +270,7 @@ impl Scenario {
             node: NodeConfig { shard_rules: None, ..NodeConfig::default() },
             link: fast,
             disk: fast,
+            overlaps_syncs: false,
             store: fast,
             ..Scenario::draw(1, None, Some(Family::Transactions))
         };

@@ -314,6 +314,12 @@ impl World {
         let mut timely = operations.clone();
         if let Some(lost) = self.time_lost {
             timely.retain(|o| o.call != Call::Get || o.returned < Some(lost));
+            // A client that takes a lock has also found it absent.
+            for late in timely.iter_mut().filter(|o| o.returned >= Some(lost)) {
+                if let Call::PutWithTtl { is_lock, .. } = &mut late.call {
+                    *is_lock = false;
+                }
+            }
         }
         let Stores { survivors, counters, replicas } = self.read_stores(&keys)?;
         let results = [

@@ -37,7 +37,7 @@ use flotilla_node::turn::effect::RangeJob;
 use flotilla_node::{Event, ReadJob};
 use flotilla_protocol::request::Reply;
 use flotilla_storage::disk::SimulatedDisk;
-use flotilla_storage::log::LocatedEntries;
+use flotilla_storage::log::{BegunSync, LocatedEntries};
 use flotilla_storage::store::{RecentStore, SimulatedStore};
 use flotilla_types::{GroupId, ReplicaKey, Rng};
 use std::cell::RefCell;
@@ -55,6 +55,9 @@ pub enum SimEvent {
     Timer(HostNumber, u64),
     /// The log thread has written and synced a batch.
     LogDone(HostNumber, u64),
+    /// The next sync may begin beside the running ones.
+    SyncDue(HostNumber, u64),
+    SyncDone(HostNumber, u64, Box<BegunSync<SimulatedDisk>>),
     LogRead(HostNumber, u64, ReplicaKey, Box<LocatedEntries>),
     /// All machines measure themselves.
     Probe,
@@ -357,6 +360,12 @@ impl World {
             }
             SimEvent::LogDone(host, incarnation) if self.is_current(host, incarnation) => {
                 self.log_done(host)
+            }
+            SimEvent::SyncDue(host, incarnation) if self.is_current(host, incarnation) => {
+                self.begin_log_job(host)
+            }
+            SimEvent::SyncDone(host, incarnation, sync) if self.is_current(host, incarnation) => {
+                self.sync_done(host, sync)
             }
             SimEvent::StoreDone(host, incarnation) if self.is_current(host, incarnation) => {
                 self.store_done(host)

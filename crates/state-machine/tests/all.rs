@@ -5,6 +5,7 @@ mod amendments;
 mod check_rows;
 mod evictions;
 mod full_disk;
+mod large_values;
 mod packed_puts;
 mod plain_lengths;
 mod scrub;

@@ -130,7 +130,12 @@ fn amendments_have_the_results_rows_and_changes_of_patches() {
         let without_digest =
             |shard: &Shard| ReplicaState { hash: 0, marked_digest: None, ..shard.state().clone() };
         assert_eq!(without_digest(&amended), without_digest(&patched), "round {number}");
-        assert!(amended.data_rows() == patched.data_rows(), "round {number}");
+        // A patch leaves the unchanged chunks of a large value with their earlier versions.
+        let names = |shard: &Shard| Vec::from_iter(shard.data_rows().into_iter().map(|row| row.0));
+        assert_eq!(names(&amended), names(&patched), "round {number}");
+        for key in (0..3).map(key) {
+            assert!(amended.get(&key) == patched.get(&key), "round {number}");
+        }
     }
     assert!(interim_states > 100, "{interim_states}");
 }

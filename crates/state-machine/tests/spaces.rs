@@ -90,7 +90,7 @@ impl Shard {
         found.next
     }
 
-    fn rows(&self) -> Vec<(Vec<u8>, Vec<u8>)> {
+    pub(crate) fn rows(&self) -> Vec<(Vec<u8>, Vec<u8>)> {
         let mut rows = Vec::new();
         let visit = &mut |key: &[u8], value: &[u8]| {
             rows.push((key.to_vec(), value.to_vec()));
@@ -107,6 +107,10 @@ impl Shard {
         rows
     }
 
+    pub(crate) fn store(&self) -> &SimulatedStore {
+        self.applier.store()
+    }
+
     pub(crate) fn copy_by_snapshot(&self) -> Shard {
         let view = self.applier.store().view().unwrap();
         let mut reader = SnapshotReader::open(view, REPLICA).unwrap().unwrap();
@@ -120,7 +124,7 @@ impl Shard {
     }
 }
 
-fn findings(rows: &[(Vec<u8>, Vec<u8>)]) -> Vec<String> {
+pub(crate) fn findings(rows: &[(Vec<u8>, Vec<u8>)]) -> Vec<String> {
     let mut check = RowCheck::default();
     let mut found = Vec::new();
     for (key, value) in rows {

@@ -5,6 +5,7 @@ mod log_damage;
 mod log_faults;
 mod log_memory;
 mod log_model;
+mod log_overlap;
 mod log_sectors;
 mod log_verify;
 mod store_compression;

@@ -5,8 +5,8 @@
 use bytes::Bytes;
 use flotilla_storage::disk::SimulatedDisk;
 use flotilla_storage::log::{
-    InstallPhase, InstallRecord, LogBatch, LogError, LogOptions, LogRecord, RaftLog, Recovered,
-    RecoveredReplica,
+    BegunSync, InstallPhase, InstallRecord, LogBatch, LogEnd, LogError, LogOptions, LogRecord,
+    RaftLog, Recovered, RecoveredReplica,
 };
 use flotilla_types::{
     Entry, EntryKind, GroupId, HardState, LogIndex, ReplicaId, ReplicaKey, Rng, Term,
@@ -186,12 +186,28 @@ pub struct Run {
     /// The position of the last synced state in `states`.
     synced: usize,
     next_replica: u64,
+    /// Whether syncs overlap.
+    pub overlaps: bool,
+    running: Vec<BegunSync<SimulatedDisk>>,
+    /// The end of each batch that is not synced, and the position of its state.
+    unsynced: Vec<(LogEnd, usize)>,
+    pub most_running: usize,
 }
 
 impl Run {
     pub fn new(seed: u64) -> Run {
         let states = vec![Recovered::default()];
-        Run { rng: Rng::new(seed), disk: SimulatedDisk::new(), states, synced: 0, next_replica: 0 }
+        Run {
+            rng: Rng::new(seed),
+            disk: SimulatedDisk::new(),
+            states,
+            synced: 0,
+            next_replica: 0,
+            overlaps: false,
+            running: Vec::new(),
+            unsynced: Vec::new(),
+            most_running: 0,
+        }
     }
 
     pub fn latest(&self) -> &Recovered {
@@ -206,17 +222,44 @@ impl Run {
                 let batch = random_batch(&mut self.rng, &latest, &mut self.next_replica);
                 let mut after = latest;
                 batch.records.iter().for_each(|record| apply(&mut after, record));
+                if !log.continues_segment(&batch) {
+                    self.end_syncs(log, usize::MAX)?;
+                }
                 // Added first, because recovery may find a batch even if its write failed.
                 self.states.push(after);
-                log.append(&batch)
+                log.append(&batch)?;
+                self.unsynced.push((log.appended_end(), self.states.len() - 1));
+                Ok(())
             }
             7 | 8 => {
+                if self.overlaps
+                    && log.needs_sync()
+                    && let Some(sync) = log.begin_sync()?
+                {
+                    self.running.push(sync);
+                    self.most_running = self.most_running.max(self.running.len());
+                    return Ok(());
+                }
+                self.end_syncs(log, usize::MAX)?;
                 log.sync()?;
                 self.synced = self.states.len() - 1;
                 Ok(())
             }
+            _ if log.is_syncing() => self.end_syncs(log, 1),
             _ => log.seal(),
         }
+    }
+
+    /// In random order.
+    fn end_syncs(&mut self, log: &mut Log, count: usize) -> Result<(), LogError> {
+        for _ in 0..count.min(self.running.len()) {
+            let sync = self.running.swap_remove(self.rng.below(self.running.len() as u64) as usize);
+            log.end_sync(sync.run(&self.disk))?;
+            for (_, state) in self.unsynced.extract_if(.., |(end, _)| *end <= log.synced_end()) {
+                self.synced = self.synced.max(state);
+            }
+        }
+        Ok(())
     }
 
     pub fn check_recovered(&mut self, recovered: &Recovered) {
@@ -232,6 +275,8 @@ impl Run {
         );
         self.states = vec![recovered.clone()];
         self.synced = 0;
+        self.running.clear();
+        self.unsynced.clear();
     }
 }
 

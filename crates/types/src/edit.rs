@@ -1,6 +1,6 @@
 //! Changes that keep a part of what a key has: its deadline, or some of its value.
 
-use crate::{Patch, Tag, Timestamp, Ttl};
+use crate::{BitField, Patch, Piece, Tag, Timestamp, Ttl};
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 
@@ -41,6 +41,15 @@ pub enum Edit {
     /// Patches a string, and keeps its deadline. If its transaction has written that string before,
     /// it costs only its own bytes: both share one buffer and one write of the rows.
     Amend(Patch),
+    /// Like `Store`, with several changes that may move the bytes between them.
+    Pieces { tag: Tag, pieces: Vec<Piece>, lifetime: Lifetime },
+    /// Changes integers within a string, and keeps its deadline. If the string would stay the same,
+    /// its condition counts as false.
+    Bits {
+        fields: Vec<BitField>,
+        /// As in `Splice`.
+        value_bytes_max: u32,
+    },
 }
 
 /// The effect of [`Edit::Store`] on the deadline.
@@ -70,6 +79,16 @@ impl Edit {
         Edit::Store { tag, prefix: prefix as u32, middle, suffix: suffix as u32, lifetime }
     }
 
+    /// Of an edit that stores a value of any type.
+    pub fn lifetime(&self) -> Option<Lifetime> {
+        match self {
+            Edit::Store { lifetime, .. }
+            | Edit::Patch { lifetime, .. }
+            | Edit::Pieces { lifetime, .. } => Some(*lifetime),
+            _ => None,
+        }
+    }
+
     /// The bytes that it may add to a value. A store counts its whole new value.
     pub fn data_bytes(&self) -> usize {
         match self {
@@ -80,6 +99,8 @@ impl Edit {
             }
             Edit::Patch { patch, .. } => patch.length as usize,
             Edit::Amend(patch) => patch.written_bytes(),
+            Edit::Pieces { pieces, .. } => pieces.iter().map(Piece::bytes).sum(),
+            Edit::Bits { fields, .. } => BitField::length_for(fields),
             Edit::SetDeadline { .. } | Edit::Detach | Edit::Touch => 0,
         }
     }
@@ -91,7 +112,7 @@ pub(crate) fn common_prefix(a: &[u8], b: &[u8]) -> usize {
     same + a[same..].iter().zip(&b[same..]).take_while(|(a, b)| a == b).count()
 }
 
-fn common_suffix(a: &[u8], b: &[u8]) -> usize {
+pub(crate) fn common_suffix(a: &[u8], b: &[u8]) -> usize {
     let blocks = a.as_rchunks::<BLOCK_BYTES>().1.iter().rev();
     let blocks = blocks.zip(b.as_rchunks::<BLOCK_BYTES>().1.iter().rev());
     let same = BLOCK_BYTES * blocks.take_while(|(a, b)| a == b).count();

@@ -1,19 +1,50 @@
 //! The effect of a mutation on its key, as a pure function.
 
 use crate::{
-    Change, Edit, Key, KeyHead, Lifetime, Mutation, MutationResult, Pages, Tag, Timestamp, Ttl,
-    Version, WriteRefusal, float, parse_integer,
+    BitField, Change, Chunks, Edit, FieldBytes, INLINE_VALUE_BYTES_MAX, Key, KeyHead, Lifetime,
+    Mutation, MutationResult, Pages, Patch, Piece, Tag, Timestamp, Ttl, Version, WriteRefusal,
+    float, parse_integer,
 };
 use bytes::Bytes;
+use std::ops::Range;
+use std::sync::Arc;
 
 /// An existing key. A value in chunks is empty until it is loaded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Stored {
     pub head: KeyHead,
     pub value: Bytes,
+    /// Only while entries are applied: a value that is loaded in this form stays empty.
+    pub chunks: Option<Arc<Chunks>>,
 }
 
 impl Stored {
+    #[inline]
+    pub fn new(head: KeyHead, value: Bytes) -> Stored {
+        Stored { head, value, chunks: None }
+    }
+
+    /// Appends a range of the value, which must be loaded in either form.
+    #[inline]
+    pub fn copy(&self, bytes: Range<usize>, out: &mut Vec<u8>) {
+        match &self.chunks {
+            Some(chunks) => chunks.copy(bytes, out),
+            None => out.extend_from_slice(&self.value[bytes]),
+        }
+    }
+
+    /// If the value is loaded as chunks, joins them.
+    pub fn join_chunks(&mut self) {
+        if let Some(chunks) = self.chunks.take() {
+            self.value = chunks.join();
+        }
+    }
+
+    /// Zero if the value is not loaded.
+    fn loaded_bytes(&self) -> usize {
+        if self.chunks.is_some() { self.head.value_bytes as usize } else { self.value.len() }
+    }
+
     /// The bytes that count for its database, as in `MEMORY USAGE`. A head must be loaded.
     #[inline]
     pub fn usage(&self, key: &Key) -> u64 {
@@ -80,7 +111,7 @@ fn requires_string(mutation: &Mutation) -> bool {
         || matches!(mutation.change, Change::Increment { .. })
         || matches!(
             mutation.as_edit(),
-            Some(Edit::AddFloat(_) | Edit::Splice { .. } | Edit::Amend(_))
+            Some(Edit::AddFloat(_) | Edit::Splice { .. } | Edit::Amend(_) | Edit::Bits { .. })
         )
 }
 
@@ -127,32 +158,48 @@ impl KeyState<'_> {
                 Err(refusal) => refuse(refusal),
             },
             Edit::Splice { offset, bytes, value_bytes_max } => {
-                let old = self.present.map_or(&[][..], |stored| &stored.value);
-                let start = offset.map_or(old.len(), |offset| offset as usize);
+                let old_bytes = self.present.map_or(0, Stored::loaded_bytes);
+                let start = offset.map_or(old_bytes, |offset| offset as usize);
                 let end = start + bytes.len();
                 if end > *value_bytes_max as usize {
                     return refuse(WriteRefusal::TooLong);
                 }
-                let mut value = vec![0; end.max(old.len())];
-                value[..old.len()].copy_from_slice(old);
-                value[start..end].copy_from_slice(bytes);
-                self.put(Tag::STRING, value.into(), old_deadline)
+                let pieces =
+                    Piece::in_place(old_bytes, end.max(old_bytes), [(start, bytes.clone())]);
+                self.build(Tag::STRING, self.present, &pieces, old_deadline)
+            }
+            Edit::Bits { fields, value_bytes_max } => self.edit_bits(fields, *value_bytes_max),
+            Edit::Store { tag, prefix: 0, middle, suffix: 0, lifetime } => {
+                self.put(*tag, middle.clone(), self.deadline_after(*lifetime))
             }
             Edit::Store { tag, prefix, middle, suffix, lifetime } => {
-                self.store(*tag, *lifetime, |old| {
-                    join(old, *prefix as usize, middle, *suffix as usize)
-                })
+                let old_bytes = self.before.map_or(0, Stored::loaded_bytes);
+                let (prefix, suffix) = (*prefix as usize, *suffix as usize);
+                if prefix + suffix > old_bytes {
+                    return self.fail_condition();
+                }
+                let end = Piece::old(old_bytes - suffix..old_bytes);
+                let pieces = [Piece::old(0..prefix), Piece::New(middle.clone()), end];
+                self.build(*tag, self.before, &pieces, self.deadline_after(*lifetime))
             }
-            Edit::Patch { tag, patch, lifetime } => {
-                self.store(*tag, *lifetime, |old| patch.apply(old))
+            Edit::Pieces { tag, pieces, lifetime } => {
+                self.build(*tag, self.before, pieces, self.deadline_after(*lifetime))
             }
-            Edit::Amend(patch) => self.store(Tag::STRING, Lifetime::Keep, |old| patch.apply(old)),
+            Edit::Patch { tag, patch, lifetime } => self.patch(*tag, patch, *lifetime),
+            Edit::Amend(patch) => self.patch(Tag::STRING, patch, Lifetime::Keep),
             Edit::Detach => self.delete(),
             Edit::Touch => (MutationResult::Deleted { deleted: false }, KeyUpdate::Keep),
             Edit::SetDeadline { ttl, rules } => {
                 let deadline = ttl.map(|ttl| ttl.deadline(self.clock));
                 let is_allowed = rules.iter().all(|rule| rule.allows(old_deadline, deadline));
                 match self.present {
+                    Some(stored @ Stored { chunks: Some(_), .. })
+                        if is_allowed
+                            && !matches!(ttl, Some(Ttl::Until(at)) if *at <= self.clock) =>
+                    {
+                        let all = [Piece::old(0..stored.loaded_bytes())];
+                        self.build(stored.head.tag, self.present, &all, deadline)
+                    }
                     Some(stored) if is_allowed => {
                         self.put_with_ttl(stored.head.tag, &stored.value, *ttl)
                     }
@@ -162,22 +209,100 @@ impl KeyState<'_> {
         }
     }
 
-    fn store(
+    fn edit_bits(&self, fields: &[BitField], value_bytes_max: u32) -> Evaluated {
+        let old_bytes = self.present.map_or(0, Stored::loaded_bytes);
+        let length = BitField::length_for(fields);
+        if length > value_bytes_max as usize {
+            return refuse(WriteRefusal::TooLong);
+        }
+        let mut old = FieldBytes::new();
+        let mut buffer = Vec::new();
+        for range in fields.iter().map(BitField::bytes) {
+            if let Some(stored) = self.present.filter(|_| range.start < old_bytes) {
+                stored.copy(range.start..range.end.min(old_bytes), &mut buffer);
+                old.extend(range.zip(buffer.drain(..)));
+            }
+        }
+        let mut new = old.clone();
+        for field in fields {
+            field.apply(&mut new);
+        }
+        new.retain(|at, byte| old.get(at) != Some(byte));
+        if new.is_empty() && length <= old_bytes {
+            return self.fail_condition();
+        }
+        let ranges = new.into_iter().map(|(at, byte)| (at, Bytes::copy_from_slice(&[byte])));
+        let pieces = Piece::in_place(old_bytes, length.max(old_bytes), ranges);
+        self.build(Tag::STRING, self.present, &pieces, self.old_deadline())
+    }
+
+    fn patch(&self, tag: Tag, patch: &Patch, lifetime: Lifetime) -> Evaluated {
+        let deadline = self.deadline_after(lifetime);
+        let evaluated = match self.before {
+            Some(old @ Stored { chunks: Some(_), .. }) => {
+                let pieces = patch.pieces(old.loaded_bytes());
+                pieces.map(|pieces| self.build(tag, self.before, &pieces, deadline))
+            }
+            old => {
+                let value = patch.apply(old.map_or(&[], |stored| &stored.value));
+                value.map(|value| self.put(tag, value, deadline))
+            }
+        };
+        evaluated.unwrap_or_else(|| self.fail_condition())
+    }
+
+    /// If the old value is too short for the pieces, the condition counts as false.
+    #[inline]
+    fn build(
         &self,
         tag: Tag,
-        lifetime: Lifetime,
-        build: impl FnOnce(&[u8]) -> Option<Bytes>,
+        old: Option<&Stored>,
+        pieces: &[Piece],
+        deadline: Option<Timestamp>,
     ) -> Evaluated {
-        let Some(value) = build(self.before.map_or(&[], |stored| &stored.value)) else {
+        let Some(length) = Piece::length_of(pieces, old.map_or(0, Stored::loaded_bytes)) else {
             return self.fail_condition();
         };
-        let deadline = match lifetime {
+        if let Some(chunks) = old.and_then(|old| old.chunks.as_ref())
+            && length > INLINE_VALUE_BYTES_MAX
+            && !tag.has_pages
+        {
+            return self.put_chunks(tag, chunks.edit(pieces, length, self.version), deadline);
+        }
+        let mut value = Vec::with_capacity(length);
+        for piece in pieces {
+            match (piece, old) {
+                (Piece::Old { offset, length }, Some(old)) => {
+                    old.copy(*offset as usize..(offset + length) as usize, &mut value)
+                }
+                (Piece::New(bytes), _) => value.extend_from_slice(bytes),
+                (zeros, _) => value.resize(value.len() + zeros.bytes(), 0),
+            }
+        }
+        self.put(tag, value.into(), deadline)
+    }
+
+    fn put_chunks(&self, tag: Tag, chunks: Chunks, deadline: Option<Timestamp>) -> Evaluated {
+        let version = self.version;
+        let head = KeyHead {
+            tag,
+            value_bytes: chunks.value_bytes() as u32,
+            chunks: chunks.0.len() as u32,
+            chunk_ages: Chunks::ages(chunks.0.iter().map(|chunk| chunk.version), version),
+            ..KeyHead::of_value(version, Tag::STRING, &[], deadline)
+        };
+        let stored = Stored { head, value: Bytes::new(), chunks: Some(Arc::new(chunks)) };
+        let result = MutationResult::Put { version, created: self.present.is_none() };
+        (result, KeyUpdate::Set(Some(stored)))
+    }
+
+    fn deadline_after(&self, lifetime: Lifetime) -> Option<Timestamp> {
+        match lifetime {
             Lifetime::Keep => self.before.and_then(|stored| stored.head.deadline),
             Lifetime::Clear => None,
             // The history of changes uses 0 for "no deadline".
             Lifetime::Set(ttl) => Some(ttl.deadline(self.clock).max(Timestamp(1))),
-        };
-        self.put(tag, value, deadline)
+        }
     }
 
     fn fail_condition(&self) -> Evaluated {
@@ -186,7 +311,7 @@ impl KeyState<'_> {
 
     fn set(&self, tag: Tag, value: Bytes, deadline: Option<Timestamp>) -> KeyUpdate {
         let head = KeyHead::of_value(self.version, tag, &value, deadline);
-        KeyUpdate::Set(Some(Stored { head, value }))
+        KeyUpdate::Set(Some(Stored::new(head, value)))
     }
 
     fn old_version(&self) -> Option<Version> {
@@ -201,16 +326,6 @@ impl KeyState<'_> {
     fn old_number(&self) -> &[u8] {
         self.present.map_or(b"0", |stored| &stored.value)
     }
-}
-
-/// Puts `middle` between a prefix and a suffix of `old`. `None` if these overlap.
-fn join(old: &[u8], prefix: usize, middle: &Bytes, suffix: usize) -> Option<Bytes> {
-    if prefix == 0 && suffix == 0 {
-        return Some(middle.clone());
-    }
-    let (start, rest) = old.split_at_checked(prefix)?;
-    let end = &rest[rest.len().checked_sub(suffix)?..];
-    Some([start, middle, end].concat().into())
 }
 
 fn refuse(refusal: WriteRefusal) -> Evaluated {

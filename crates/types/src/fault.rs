@@ -5,6 +5,10 @@ crate::listed_enum! {
     pub enum PlantedFault {
         /// The node reports log writes as synced before they are.
         AcknowledgeBeforeSync,
+        /// A sync counts although an earlier one is still running.
+        SyncReportedOutOfOrder,
+        /// A sync that fails beside other syncs counts as a success.
+        FailedSyncMissed,
         /// The log does not contain term and vote.
         VoteNotPersisted,
         /// A lone voter sends messages before their term or vote is synced.
@@ -21,6 +25,11 @@ crate::listed_enum! {
         ReadAnsweredByEarlierRound,
         /// A leader serves reads without checking that it still leads.
         ReadFromFormerLeader,
+        /// The same for the answer to a write without an effect.
+        NoEffectNotConfirmed,
+        /// A write counts as one without an effect although an earlier write of its key is not
+        /// applied yet.
+        NoEffectIgnoresUnapplied,
         /// The log is purged before the checkpoint with the entries is finished.
         PurgeBeforeCheckpoint,
         /// A crash during a checkpoint leaves new state rows with old data rows.

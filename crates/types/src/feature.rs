@@ -21,6 +21,8 @@ pub enum Feature {
     ClientSettings,
     /// Searches have dialect 1, scores from the whole index, and exact sort values.
     RedisSearches,
+    /// Reads and edits can name a part of a value, and an edit writes only the changed chunks.
+    PartsOfValues,
 }
 
 impl Feature {
@@ -35,7 +37,8 @@ impl Feature {
             | Feature::WaitedDepartures
             | Feature::BackupLimits
             | Feature::ClientSettings
-            | Feature::RedisSearches => 7,
+            | Feature::RedisSearches
+            | Feature::PartsOfValues => 7,
         }
     }
 

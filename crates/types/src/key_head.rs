@@ -18,6 +18,10 @@ pub struct KeyHead {
     pub value_bytes: u32,
     /// The number of chunk rows; 0: the value is inline.
     pub chunks: u32,
+    /// The sum of the differences between its version and those of its chunks, which wraps. It
+    /// shows that they belong to it. A migration writes all chunks again, so it does not send this.
+    #[borsh(skip)]
+    pub chunk_ages: u32,
     /// The key expires when the shard's clock reaches this time.
     pub deadline: Option<Timestamp>,
     /// They come from the inline value, so a migration does not send them.
@@ -39,7 +43,8 @@ impl KeyHead {
             0
         };
         let fields = if chunks == 0 { FieldTimes::of(tag, value) } else { FieldTimes::NONE };
-        KeyHead { version, tag, value_bytes: value.len() as u32, chunks, deadline, fields }
+        let value_bytes = value.len() as u32;
+        KeyHead { version, tag, value_bytes, chunks, chunk_ages: 0, deadline, fields }
     }
 
     /// When the key expires: at its own deadline, or with its last field.

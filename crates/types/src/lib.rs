@@ -2,6 +2,8 @@
 //! Plain values with their encodings, and the effect of a mutation on its key: no I/O or clocks.
 //! `docs/reference/glossary.md` defines the terms.
 
+mod bit_field;
+mod chunks;
 mod counter;
 pub mod earth;
 mod edit;
@@ -27,6 +29,7 @@ mod outcome;
 pub mod page;
 mod pages;
 mod patch;
+mod pieces;
 mod pool;
 mod rights;
 mod rng;
@@ -40,6 +43,8 @@ mod time;
 mod transaction;
 pub mod wire;
 
+pub use bit_field::{BitAction, BitField, FieldBytes, Overflow};
+pub use chunks::{Chunk, Chunks};
 pub use counter::{Counter, Histogram};
 pub use edit::{DeadlineRule, Edit, Lifetime, parse_integer};
 pub use entry::{Entry, EntryKind, HardState, LogIndex, Term};
@@ -62,6 +67,7 @@ pub use mutation::{Change, Mutation, MutationResult, RequestId, WriteRefusal};
 pub use outcome::Outcome;
 pub use pages::{Pages, Root};
 pub use patch::Patch;
+pub use pieces::Piece;
 pub use pool::{Permit, Pool, PoolId, Pools, SMALL_BYTES_MAX};
 pub use rights::{CommandRule, DatabaseSet, KeyAccess, Rights};
 pub use rng::Rng;
@@ -73,5 +79,5 @@ pub use tag::{Tag, ValueType};
 pub use ticket::{KeptReply, WriteTicket};
 pub use time::{Instant, Timestamp, Ttl};
 pub use transaction::{
-    Check, Expected, Head, Operation, OperationResult, Transaction, TransactionResult,
+    ByteRange, Check, Expected, Head, Operation, OperationResult, Transaction, TransactionResult,
 };

@@ -137,10 +137,10 @@ impl Mutation {
         if let Edit::Amend(patch) = self.as_edit()? { Some(patch) } else { None }
     }
 
-    /// Whether it copies the old value, however large that is.
+    /// Whether a few bytes of it need the whole old value, however large that is.
     pub fn rewrites_value(&self) -> bool {
         let Change::Edit(edit) = &self.change else { return false };
-        matches!(**edit, Edit::Splice { .. } | Edit::SetDeadline { .. })
+        matches!(**edit, Edit::Splice { .. } | Edit::SetDeadline { .. } | Edit::Bits { .. })
     }
 
     /// Whether its new value contains bytes of the old one.
@@ -148,6 +148,7 @@ impl Mutation {
         match self.as_edit() {
             Some(Edit::Store { prefix, suffix, .. }) => *prefix > 0 || *suffix > 0,
             Some(Edit::Patch { patch, .. } | Edit::Amend(patch)) => patch.kept > 0,
+            Some(Edit::Pieces { .. }) => true,
             _ => self.rewrites_value(),
         }
     }
@@ -189,6 +190,8 @@ impl Mutation {
                 Some(u64::from(*prefix) + middle.len() as u64 + u64::from(*suffix))
             }
             Edit::Patch { patch, .. } | Edit::Amend(patch) => Some(patch.length.into()),
+            Edit::Pieces { .. } => Some(edit.data_bytes() as u64),
+            Edit::Bits { .. } => old.max(Some(edit.data_bytes() as u64)),
             Edit::SetDeadline { .. } | Edit::Touch => old,
             Edit::Detach => None,
         }

@@ -1,6 +1,7 @@
 //! The changed ranges of a value whose other bytes stay in their places, such as a bitmap.
 
 use crate::edit::common_prefix;
+use crate::pieces::{LENGTH_MAX, Piece};
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::{Bytes, BytesMut};
 
@@ -8,8 +9,6 @@ use bytes::{Bytes, BytesMut};
 const BLOCK_BYTES: usize = 16;
 /// The memory of a patch or a range, besides its bytes.
 const OVERHEAD_BYTES: usize = 32;
-/// Above any value.
-const LENGTH_MAX: u32 = 65 << 20;
 
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Patch {
@@ -85,6 +84,14 @@ impl Patch {
         self.kept as usize <= old_bytes
             && self.length <= LENGTH_MAX
             && self.ranges.iter().all(is_inside)
+    }
+
+    /// `None` if it was not made for a value of this length.
+    pub(crate) fn pieces(&self, old_bytes: usize) -> Option<Vec<Piece>> {
+        let is_ordered = self.ranges.is_sorted_by(|a, b| a.0 as usize + a.1.len() <= b.0 as usize);
+        let ranges = self.ranges.iter().map(|(offset, bytes)| (*offset as usize, bytes.clone()));
+        (self.fits(old_bytes) && is_ordered)
+            .then(|| Piece::in_place(self.kept as usize, self.length as usize, ranges))
     }
 
     /// `None` if it was not made for such a value.

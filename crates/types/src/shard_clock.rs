@@ -24,8 +24,7 @@ impl Mutation {
             Change::Put { ttl, .. } => *ttl,
             Change::Edit(edit) => match **edit {
                 Edit::SetDeadline { ttl, .. } => ttl,
-                Edit::Store { lifetime: Lifetime::Set(ttl), .. }
-                | Edit::Patch { lifetime: Lifetime::Set(ttl), .. } => Some(ttl),
+                _ if let Some(Lifetime::Set(ttl)) = edit.lifetime() => Some(ttl),
                 _ => None,
             },
             _ => None,
@@ -44,9 +43,9 @@ impl Mutation {
             Change::Put { ttl, .. } => *ttl = Some(relative),
             Change::Edit(edit) => match &mut **edit {
                 Edit::SetDeadline { ttl, .. } => *ttl = Some(relative),
-                Edit::Store { lifetime, .. } | Edit::Patch { lifetime, .. } => {
-                    *lifetime = Lifetime::Set(relative)
-                }
+                Edit::Store { lifetime, .. }
+                | Edit::Patch { lifetime, .. }
+                | Edit::Pieces { lifetime, .. } => *lifetime = Lifetime::Set(relative),
                 _ => {}
             },
             _ => {}

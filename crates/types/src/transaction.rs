@@ -4,6 +4,7 @@ use crate::wire::{DecodeError, Reader, Write};
 use crate::{KeptReply, Key, Mutation, MutationResult, RequestId, Tag, Timestamp, Version};
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::{Bytes, BytesMut};
+use std::ops::Range;
 
 /// The number of [`Operation::Write`] in the derived encoding.
 const WRITE: u8 = 2;
@@ -46,6 +47,32 @@ pub enum Operation {
     Keep(Box<KeptReply>),
     /// Like `Head`, but an absent key yields [`OperationResult::AbsentAt`].
     Watch(Key),
+    /// Like `Get`, but the result has only these bytes of the value.
+    Range(Box<ByteRange>),
+}
+
+/// From the first to the last position. Negative ones count from the end.
+#[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct ByteRange {
+    pub key: Key,
+    pub first: i64,
+    pub last: i64,
+}
+
+impl ByteRange {
+    /// Positions outside of the value move to its ends.
+    pub fn within(&self, length: usize) -> Range<usize> {
+        let position = |at: i64| if at < 0 { (length as i64 + at).max(0) } else { at } as usize;
+        let end = (position(self.last) + 1).min(length);
+        position(self.first).min(end)..end
+    }
+
+    pub fn of(&self, value: &Bytes) -> Bytes {
+        let range = self.within(value.len());
+        // A short slice would keep the whole value in memory, and count only as its own length.
+        let is_short = range.len() < value.len() / 2;
+        if is_short { Bytes::copy_from_slice(&value[range]) } else { value.slice(range) }
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
@@ -198,11 +225,13 @@ impl Operation {
             Operation::Get(key) | Operation::Head(key) | Operation::Watch(key) => key,
             Operation::Write(mutation) => &mutation.key,
             Operation::Keep(kept) => &kept.key,
+            Operation::Range(range) => &range.key,
         }
     }
 
+    /// Whether its result has bytes of the value.
     pub fn is_get(&self) -> bool {
-        matches!(self, Operation::Get(_))
+        matches!(self, Operation::Get(_) | Operation::Range(_))
     }
 
     pub fn mutation(&self) -> Option<&Mutation> {
@@ -214,7 +243,9 @@ impl Operation {
         match self {
             Operation::Write(mutation) => mutation.data_bytes(),
             Operation::Keep(kept) => key_bytes + kept.body.as_ref().map_or(0, Bytes::len),
-            Operation::Get(_) | Operation::Head(_) | Operation::Watch(_) => key_bytes,
+            Operation::Get(_) | Operation::Head(_) | Operation::Watch(_) | Operation::Range(_) => {
+                key_bytes
+            }
         }
     }
 }

@@ -85,7 +85,7 @@ const NODE: Layers = &[
     &["node"],
     &["router", "coordinator", "cluster", "shards"],
     &["boot"],
-    &["store_worker"],
+    &["log_worker", "store_worker"],
     &["turn"],
     &["peers"],
     &["time"],

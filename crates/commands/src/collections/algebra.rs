@@ -1,15 +1,45 @@
 //! Unions, intersections and differences of sets and sorted sets.
 //!
 //! An intersection reads only its smallest operand whole, and a difference only its first. They
-//! search the others. Only the result must fit into memory.
+//! search the others, or walk through them if that is cheaper. Only the result must fit into
+//! memory.
 
 use super::{Scored, Set, SortedSet};
 use crate::tree::{Batches, Direction, ITEM_BYTES, ITEM_WORK, gather};
 use crate::{Context, Stop};
 use bytes::Bytes;
 use flotilla_types::{Key, ValueType};
-use std::collections::BTreeMap;
+use hashbrown::HashTable;
 use std::ops::Range;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+/// A search for one member costs as much as reading this many in their order.
+const MEMBERS_PER_SEARCH: u64 = 16;
+/// The work of finding a member in a table.
+const LOOKUP_WORK: usize = 3;
+
+/// Finds members by their positions in a list.
+struct Table {
+    positions: HashTable<u32>,
+    /// Clients must not be able to choose members that collide.
+    seed: u64,
+}
+
+impl Table {
+    fn new(cx: &mut Context, capacity: usize) -> Table {
+        Table { positions: HashTable::with_capacity(capacity), seed: cx.rng().next_u64() }
+    }
+
+    fn find(&self, list: &[Scored], member: &[u8]) -> Option<usize> {
+        let hash = xxh3_64_with_seed(member, self.seed);
+        self.positions.find(hash, |at| list[*at as usize].member == member).map(|at| *at as usize)
+    }
+
+    fn add(&mut self, list: &[Scored], position: usize) {
+        let hash_of = |at: &u32| xxh3_64_with_seed(&list[*at as usize].member, self.seed);
+        self.positions.insert_unique(hash_of(&(position as u32)), position as u32, hash_of);
+    }
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Combination {
@@ -52,6 +82,11 @@ impl Combination {
             // Redis also adds in this order, which decides how sums are rounded.
             operands.sort_by_key(Operand::len);
         }
+        let passed = match self {
+            Combination::Union => operands.iter().map(Operand::len).sum(),
+            _ => passed_members(&operands),
+        };
+        cx.expect_work(passed as usize * (ITEM_WORK + LOOKUP_WORK))?;
         match self {
             Combination::Union => union(cx, &operands, aggregate),
             Combination::Intersection => {
@@ -106,13 +141,43 @@ impl Operand {
         select: impl Fn(&mut Context, Range<u64>) -> Result<Vec<Scored>, Stop>,
     ) -> Result<Vec<Scored>, Stop> {
         let mut kept = Vec::new();
-        let mut batches = self.batches();
+        let mut batches = Batches::of_all(cx, 0..self.len());
         while let Some(batch) = batches.next(cx, &select)? {
             for Scored { member, score } in batch {
                 kept.push(Scored { member: keep(cx, &member)?, score });
             }
         }
         Ok(kept)
+    }
+
+    /// Its score for each of these distinct members.
+    fn scores(&self, cx: &mut Context, members: &[Scored]) -> Result<Vec<Option<f64>>, Stop> {
+        if self.len() > MEMBERS_PER_SEARCH * members.len() as u64 {
+            let mut scores = Vec::with_capacity(members.len());
+            let mut batches = Batches::new(0..members.len() as u64, Direction::Forward);
+            let search = |cx: &mut Context, part: Range<u64>| {
+                cx.hold((part.end - part.start) as usize * ITEM_BYTES)?;
+                gather(part, |at| self.score(cx, &members[at as usize].member))
+            };
+            while let Some(batch) = batches.next(cx, search)? {
+                scores.extend(batch);
+            }
+            return Ok(scores);
+        }
+        cx.charge(LOOKUP_WORK * members.len())?;
+        let mut table = Table::new(cx, members.len());
+        (0..members.len()).for_each(|position| table.add(members, position));
+        let mut scores = vec![None; members.len()];
+        let mut batches = Batches::of_all(cx, 0..self.len());
+        while let Some(batch) = batches.next(cx, |cx, ranks| self.unweighted(cx, ranks))? {
+            cx.charge(LOOKUP_WORK * batch.len())?;
+            for Scored { member, score } in batch {
+                if let Some(position) = table.find(members, &member) {
+                    scores[position] = Some(score * self.weight);
+                }
+            }
+        }
+        Ok(scores)
     }
 
     fn score(&self, cx: &mut Context, member: &[u8]) -> Result<Option<f64>, Stop> {
@@ -123,14 +188,18 @@ impl Operand {
         Ok(score.map(|score| score * self.weight))
     }
 
-    fn range(&self, cx: &mut Context, ranks: Range<u64>) -> Result<Vec<Scored>, Stop> {
-        let mut members = match &self.members {
+    fn unweighted(&self, cx: &mut Context, ranks: Range<u64>) -> Result<Vec<Scored>, Stop> {
+        Ok(match &self.members {
             Members::Set(set) => {
                 let members = set.range(cx, ranks)?.into_iter();
                 members.map(|member| Scored { member, score: 1.0 }).collect()
             }
             Members::SortedSet(set) => set.range(cx, ranks)?,
-        };
+        })
+    }
+
+    fn range(&self, cx: &mut Context, ranks: Range<u64>) -> Result<Vec<Scored>, Stop> {
+        let mut members = self.unweighted(cx, ranks)?;
         for scored in &mut members {
             scored.score = zero_if_nan(scored.score * self.weight);
         }
@@ -145,7 +214,12 @@ pub(crate) fn count_common(
     limit: u64,
 ) -> Result<u64, Stop> {
     operands.sort_by_key(Operand::len);
-    let mut batches = operands[0].batches();
+    let mut batches = if limit < operands[0].len() / MEMBERS_PER_SEARCH {
+        operands[0].batches()
+    } else {
+        cx.expect_work(passed_members(&operands) as usize * (ITEM_WORK + LOOKUP_WORK))?;
+        Batches::of_all(cx, 0..operands[0].len())
+    };
     let select = |cx: &mut Context, ranks| intersection(cx, &operands, ranks, Aggregate::Sum);
     let mut count = 0;
     while count < limit
@@ -161,24 +235,31 @@ fn union(
     operands: &[Operand],
     aggregate: Aggregate,
 ) -> Result<Vec<Scored>, Stop> {
-    let mut scores: BTreeMap<Bytes, f64> = BTreeMap::new();
     let length_min = operands.iter().map(Operand::len).max().unwrap_or(0);
     cx.check_room((length_min as usize).saturating_mul(ITEM_BYTES))?;
+    let mut all: Vec<Scored> = Vec::with_capacity(length_min as usize);
+    let mut table = Table::new(cx, length_min as usize);
     gather(operands, |operand| {
         let mut batches = operand.batches();
         while let Some(batch) = batches.next(cx, |cx, ranks| operand.range(cx, ranks))? {
             for Scored { member, score } in batch {
-                cx.charge(4 * ITEM_WORK)?;
-                if let Some(old) = scores.get_mut(&member) {
-                    *old = aggregate.of(*old, score);
+                cx.charge(2 * LOOKUP_WORK)?;
+                if let Some(position) = table.find(&all, &member) {
+                    all[position].score = aggregate.of(all[position].score, score);
                     continue;
                 }
-                scores.insert(keep(cx, &member)?, score);
+                all.push(Scored { member: keep(cx, &member)?, score });
+                table.add(&all, all.len() - 1);
             }
         }
         Ok(())
     })?;
-    Ok(scores.into_iter().map(|(member, score)| Scored { member, score }).collect())
+    Ok(all)
+}
+
+/// About how many members an intersection or a difference reads.
+fn passed_members(operands: &[Operand]) -> u64 {
+    operands.iter().map(|one| one.len().min(MEMBERS_PER_SEARCH * operands[0].len())).sum()
 }
 
 /// Considers only these ranks of the first operand.
@@ -188,15 +269,14 @@ fn intersection(
     ranks: Range<u64>,
     aggregate: Aggregate,
 ) -> Result<Vec<Scored>, Stop> {
-    let mut common = Vec::new();
-    gather(operands[0].range(cx, ranks)?, |mut scored| {
-        for other in &operands[1..] {
-            let Some(score) = other.score(cx, &scored.member)? else { return Ok(()) };
-            scored.score = aggregate.of(scored.score, score);
-        }
-        common.push(scored);
-        Ok(())
-    })?;
+    let mut common = operands[0].range(cx, ranks)?;
+    for other in &operands[1..] {
+        let mut scores = other.scores(cx, &common)?.into_iter();
+        common.retain_mut(|own| {
+            let found = scores.next().flatten();
+            found.inspect(|score| own.score = aggregate.of(own.score, *score)).is_some()
+        });
+    }
     Ok(common)
 }
 
@@ -205,16 +285,11 @@ fn difference(
     operands: &[Operand],
     ranks: Range<u64>,
 ) -> Result<Vec<Scored>, Stop> {
-    let mut remaining = Vec::new();
-    gather(operands[0].range(cx, ranks)?, |scored| {
-        for other in &operands[1..] {
-            if other.score(cx, &scored.member)?.is_some() {
-                return Ok(());
-            }
-        }
-        remaining.push(scored);
-        Ok(())
-    })?;
+    let mut remaining = operands[0].range(cx, ranks)?;
+    for other in &operands[1..] {
+        let mut scores = other.scores(cx, &remaining)?.into_iter();
+        remaining.retain(|_| scores.next().flatten().is_none());
+    }
     Ok(remaining)
 }
 

@@ -1,8 +1,8 @@
 //! A set: a hash with empty values. A small set of integers is sorted, as in Redis.
 
-use super::hash::FIELDS;
-use super::{Batch, Hash};
-use crate::tree::{Collection, Item};
+use super::hash::{FIELDS, count_true};
+use super::{Batch, Hash, hash_order};
+use crate::tree::{Collection, Item, gather};
 use crate::{Context, Stop};
 use bytes::Bytes;
 use flotilla_types::{Key, ValueType, parse_integer};
@@ -35,7 +35,12 @@ impl Set {
     /// Replaces the key with a set of these distinct members.
     pub(crate) fn store(cx: &mut Context, key: &Key, members: &[Bytes]) -> Result<(), Stop> {
         let mut hash = Hash(Collection::new(key, ValueType::Set));
-        hash.splice_small(cx, 0..0, members.iter().map(|member| (&member[..], &[][..])))?;
+        if members.len() > cx.limits().small_items_max {
+            hash.0.restart_with_pages(cx);
+            hash_order::fill(cx, &mut hash.0, FIELDS, members.iter().map(|member| (member, b"")))?;
+        } else {
+            hash.splice_small(cx, 0..0, members.iter().map(|member| (&member[..], &[][..])))?;
+        }
         hash.save(cx)
     }
 
@@ -59,6 +64,23 @@ impl Set {
         }
         self.0.replace(cx, rank..rank, member, &[])?;
         Ok(true)
+    }
+
+    /// Returns the number of new members.
+    pub(crate) fn add_all(&mut self, cx: &mut Context, members: &[Bytes]) -> Result<u64, Stop> {
+        // A large member would get a new page, so the set would count as changed.
+        let are_small =
+            |cx: &Context| members.iter().all(|member| member.len() < cx.limits().page_bytes / 8);
+        if !(self.0.prepare_for_many(cx, members.iter())? && are_small(cx)) {
+            return Ok(count_true(&gather(members, |member| self.add(cx, member))?));
+        }
+        let updates = members.iter().map(|member| (member, Some(&[][..])));
+        self.0.update_all(cx, updates).map(|(count, found)| count - found)
+    }
+
+    /// Returns how many of the members existed.
+    pub(crate) fn remove_all(&mut self, cx: &mut Context, members: &[Bytes]) -> Result<u64, Stop> {
+        self.0.remove_all(cx, members)
     }
 
     /// Returns whether the member existed.

@@ -1,9 +1,10 @@
 //! A sorted set. One tree orders it by score and member. If it has pages, a second tree finds the
 //! score of a member. That tree is an [`Index`], so it may have entries of removed members.
 
+use super::hash::count_true;
 use super::hash_order::{self, Batch};
 use super::score::{self, SCORE_BYTES};
-use crate::tree::{Collection, Direction, ITEM_WORK, Index, Item, Tree, gather};
+use crate::tree::{Collection, Direction, ITEM_WORK, Index, Item, MANY_MIN, Tree, Update, gather};
 use crate::{Context, Stop};
 use bytes::{Buf, Bytes};
 use flotilla_types::{Key, ValueType};
@@ -71,8 +72,11 @@ impl SortedSet {
     pub(crate) fn store(cx: &mut Context, key: &Key, mut members: Vec<Scored>) -> Result<(), Stop> {
         Scored::sort(cx, &mut members)?;
         let mut set = SortedSet(Collection::new(key, ValueType::SortedSet));
-        set.fill_by_score(cx, &members)?;
-        if set.0.needs_pages(cx) {
+        let is_large = members.len() > cx.limits().small_items_max;
+        if !is_large {
+            set.fill_by_score(cx, &members)?;
+        }
+        if is_large || set.0.needs_pages(cx) {
             set.restart(cx, &members)?;
         }
         set.save(cx)
@@ -185,6 +189,56 @@ impl SortedSet {
         Ok(())
     }
 
+    /// Like [`SortedSet::update`], for distinct members with their present scores.
+    pub(crate) fn update_all(
+        &mut self,
+        cx: &mut Context,
+        mut changes: Vec<(Scored, Option<f64>)>,
+    ) -> Result<(), Stop> {
+        changes.retain(|(new, old)| *old != Some(new.score));
+        let is_large = changes.len() > cx.limits().small_items_max;
+        if is_large && self.is_empty() {
+            let mut members: Vec<Scored> = changes.into_iter().map(|(new, _)| new).collect();
+            Scored::sort(cx, &mut members)?;
+            return self.restart(cx, &members);
+        }
+        if is_large && !self.0.has_pages() {
+            let members = self.range(cx, 0..self.len())?;
+            self.restart(cx, &members)?;
+        }
+        if changes.len() < MANY_MIN || !self.0.has_pages() {
+            return gather(changes, |(new, old)| self.update(cx, &new.member, old, new.score))
+                .map(drop);
+        }
+        let scores: Vec<_> = changes.iter().map(|(new, _)| score::encode(new.score)).collect();
+        let mut by_score = Vec::with_capacity(changes.len());
+        let mut by_member = Vec::with_capacity(changes.len());
+        for ((Scored { member, score }, old), encoded) in changes.iter().zip(&scores) {
+            by_score.extend(old.map(|old| Update { key: key(old, member), value: None }));
+            by_score.push(Update { key: key(*score, member), value: Some(&[]) });
+            by_member.push(Update { key: hash_order::key(&self.0, member), value: Some(encoded) });
+        }
+        gather([(BY_SCORE, by_score), (BY_MEMBER, by_member)], |(tree, updates)| match tree {
+            BY_SCORE => self.0.update_all(cx, tree, updates).map(drop),
+            _ => self.0.put_entries(cx, INDEX, updates),
+        })
+        .map(drop)
+    }
+
+    /// Returns how many of the members existed.
+    pub(crate) fn remove_all(&mut self, cx: &mut Context, members: &[Bytes]) -> Result<u64, Stop> {
+        if members.len() < MANY_MIN || !self.0.has_pages() {
+            return Ok(count_true(&gather(members, |member| self.remove(cx, member))?));
+        }
+        let found = gather(members, |member| {
+            Ok(self.score(cx, member)?.map(|score| Scored { member: member.clone(), score }))
+        })?;
+        let found: Vec<Scored> = found.into_iter().flatten().collect();
+        let removal = |one: &Scored| Update { key: key(one.score, &one.member), value: None };
+        let (_, removed) = self.0.update_all(cx, BY_SCORE, found.iter().map(removal).collect())?;
+        self.remove_entries(cx, &found).map(|()| removed)
+    }
+
     /// Returns whether the member existed.
     pub(crate) fn remove(&mut self, cx: &mut Context, member: &[u8]) -> Result<bool, Stop> {
         let Some(score) = self.score(cx, member)? else { return Ok(false) };
@@ -235,8 +289,17 @@ impl SortedSet {
         ranks: Range<u64>,
         members: &[Scored],
     ) -> Result<(), Stop> {
-        gather(members, |scored| self.remove_by_member(cx, &scored.member))?;
+        self.remove_entries(cx, members)?;
         self.0.remove_range(cx, BY_SCORE, ranks)
+    }
+
+    fn remove_entries(&mut self, cx: &mut Context, members: &[Scored]) -> Result<(), Stop> {
+        if members.len() < MANY_MIN || !self.0.has_pages() {
+            return gather(members, |scored| self.remove_by_member(cx, &scored.member)).map(drop);
+        }
+        let key_of = |scored: &Scored| hash_order::key(&self.0, &scored.member);
+        let removals = members.iter().map(|one| Update { key: key_of(one), value: None }).collect();
+        self.0.update_all(cx, BY_MEMBER, removals).map(drop)
     }
 
     fn at(&self, cx: &mut Context, rank: u64) -> Result<Scored, Stop> {

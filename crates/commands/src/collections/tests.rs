@@ -113,6 +113,52 @@ fn encoded_scores_sort_like_numbers() {
     assert_eq!(score::encode(-0.0), score::encode(0.0));
 }
 
+#[test]
+fn commands_on_many_members_equal_those_on_one_at_a_time() {
+    let templates = [
+        ("HSET h", "$ $"),
+        ("HDEL h", "$"),
+        ("SADD s", "$"),
+        ("SREM s", "$"),
+        ("ZADD z", "# $"),
+        ("ZADD z GT CH", "# $"),
+        ("ZADD z XX CH", "# $"),
+        ("ZREM z", "$"),
+    ];
+    let mut rng = Rng::new(2);
+    let mut merged = tiny_store();
+    let mut single = MemoryStore::default();
+    for step in 0..400 {
+        let (command, template) = *rng.pick(&templates).unwrap();
+        let count = *rng.pick(&[3, 9, 9, 40, 150]).unwrap();
+        let mut word = |symbol| match symbol {
+            '#' => rng.below(40).to_string(),
+            '$' => format!("{:01$}", rng.below(100), [1, 1, 1, 1, 30][step % 5]),
+            _ => symbol.to_string(),
+        };
+        let items =
+            Vec::from_iter((0..count).map(|_| String::from_iter(template.chars().map(&mut word))));
+        let replies = items.iter().map(|item| single.run(&format!("{command} {item}")));
+        let sum = replies.map(|reply| show(&reply).parse::<i64>().unwrap()).sum();
+        let line = format!("{command} {}", items.join(" "));
+        assert_eq!(run_remotely(&mut merged, &line).0, Value::Integer(sum), "{step}: {line}");
+        check_rows(&merged);
+        if step % 9 == 0 {
+            let removal = format!("ZREMRANGEBYRANK z 5 {}", rng.below(60));
+            assert_eq!(merged.run(&removal), single.run(&removal));
+        }
+        for read in ["HKEYS h", "HVALS h", "SMEMBERS s", "ZINTER 2 z s", "ZDIFF 2 s z"] {
+            let [ours, theirs] = [&mut merged, &mut single].map(|store| {
+                let mut found = texts(&store.run(read));
+                found.sort();
+                found
+            });
+            assert_eq!(ours, theirs, "{step}: {read} after {line}");
+        }
+        assert_eq!(merged.run("ZRANGE z 0 -1 WITHSCORES"), single.run("ZRANGE z 0 -1 WITHSCORES"));
+    }
+}
+
 /// In the templates, `@` is the number of a key, `#` a number, and `$` a member.
 #[test]
 fn remote_pages_give_the_same_replies_as_one_row() {

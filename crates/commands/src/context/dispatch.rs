@@ -57,7 +57,11 @@ impl Context<'_> {
     }
 
     pub(crate) fn argument_limits(&self) -> Limits {
-        Limits { value_bytes_max: self.limits().value_bytes_max, now: self.now() }
+        Limits {
+            value_bytes_max: self.limits().value_bytes_max,
+            now: self.now(),
+            access: crate::ValueAccess::WholeInCall,
+        }
     }
 
     fn run_invocation(&mut self, invocation: &Invocation) -> Result<Value, Stop> {

@@ -61,6 +61,7 @@ pub(super) fn rule_of(mutation: &Mutation, is_removed: bool) -> Option<EventRule
         Some(Edit::SetDeadline { ttl: None, .. }) => EventRule::Generic("persist"),
         Some(Edit::Splice { offset: None, .. }) => EventRule::Edits("append"),
         Some(Edit::Splice { .. }) => EventRule::Edits("setrange"),
+        Some(Edit::Bits { .. }) => EventRule::Edits("setbit"),
         Some(Edit::AddFloat(_)) => EventRule::Edits("incrbyfloat"),
         _ if matches!(mutation.change, Change::Increment { .. }) => EventRule::Edits("incrby"),
         _ => return None,

@@ -183,7 +183,38 @@ impl<'a> Context<'a> {
     /// or 64 bytes.
     #[inline]
     pub fn charge(&mut self, units: usize) -> Result<(), Stop> {
-        self.timer.charge(units, self.environment.local_store)
+        self.timer.charge(units, self.environment.local_store).or_else(|_| self.continue_run())
+    }
+
+    /// Counts work that is done, and never fails: a run must not be repeated because it has ended.
+    pub(crate) fn note_work(&mut self, units: usize) {
+        self.timer.note(units);
+    }
+
+    /// Moves a call to the second thread before it begins work for which this run has no time.
+    pub(crate) fn expect_work(&self, units: usize) -> Result<(), Stop> {
+        if self.timer.is_too_short_for(units) { self.require_large_run() } else { Ok(()) }
+    }
+
+    /// The time of this run, which may have been extended.
+    pub(crate) fn time_max(&self) -> std::time::Duration {
+        self.timer.time_max()
+    }
+
+    /// A new run would only repeat this one, unless it is looping on rows that never existed
+    /// together.
+    #[cold]
+    fn continue_run(&mut self) -> Result<(), Stop> {
+        let Environment { local_store, limits, .. } = self.environment;
+        while self.source.has_spare_time()
+            && self.overlay.touched().all(|entry| entry.is_current_in(local_store))
+            && self.timer.extend(limits.time_max)
+        {
+            if self.timer.charge(0, local_store).is_ok() {
+                return Ok(());
+            }
+        }
+        Err(Stop::TimeUp)
     }
 
     /// Fails unless the caller has this right.

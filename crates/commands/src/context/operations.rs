@@ -15,6 +15,8 @@ use flotilla_types::{
 const NO_VERSION: Version = Version(0);
 /// The work of a sum in software.
 const FLOAT_UNITS: usize = 200;
+/// Of a value that an operation copies or counts.
+const BYTES_PER_UNIT: usize = 32;
 
 impl Context<'_> {
     pub(crate) fn run_plan(&mut self, Plan { operations, shape }: Plan) -> Result<Value, Stop> {
@@ -72,6 +74,12 @@ impl Context<'_> {
         };
         let now = self.trusted_time(operation.key());
         let expires_at = ttl.map(|ttl| ttl.deadline(now));
+        if let Operation::Range(range) = operation {
+            let value = range.of(&value);
+            self.charge(value.len() / BYTES_PER_UNIT)?;
+            self.overlay.note_returned(id);
+            return Ok(OperationResult::Value { version: NO_VERSION, value, expires_at, tag });
+        }
         if operation.is_get() {
             self.overlay.note_returned(id);
             return Ok(OperationResult::Value { version: NO_VERSION, value, expires_at, tag });
@@ -106,6 +114,10 @@ impl Context<'_> {
         if matches!(mutation.as_edit(), Some(Edit::AddFloat(_))) {
             self.charge(FLOAT_UNITS)?;
         }
+        if matches!(mutation.as_edit(), Some(Edit::Splice { .. } | Edit::Bits { .. })) {
+            let length = mutation.length_after(row.as_ref().map(|row| row.value.len() as u64));
+            self.charge(length.unwrap_or(0) as usize / BYTES_PER_UNIT)?;
+        }
         let now = self.trusted_time(key);
         let before = row.map(|row| unexpired(row, now));
         let (result, update) = evaluate(mutation, before.as_ref(), now, NO_VERSION);
@@ -113,7 +125,7 @@ impl Context<'_> {
             let is_removed = after.is_none();
             let rule = events::rule_of(mutation, is_removed);
             self.set_event(rule.unwrap_or(EventRule::Edits(put_event)));
-            let row = after.map(|Stored { head, value }| Row { tag: head.tag, value, ttl });
+            let row = after.map(|Stored { head, value, .. }| Row { tag: head.tag, value, ttl });
             self.write_as(id, row, mutation.keeps_value() && !is_removed)?;
             if !is_removed && matches!(mutation.change, Change::Put { ttl: Some(_), .. }) {
                 self.notify(key, Event::EXPIRE)?;
@@ -149,5 +161,5 @@ impl Context<'_> {
 fn unexpired(Row { tag, value, ttl }: Row, now: Timestamp) -> Stored {
     let deadline = ttl.map(|ttl| ttl.deadline(now).max(Timestamp(now.0 + 1)));
     let head = KeyHead::of_value(NO_VERSION, tag, &value, deadline);
-    Stored { head: KeyHead { fields: FieldTimes::NONE, ..head }, value }
+    Stored::new(KeyHead { fields: FieldTimes::NONE, ..head }, value)
 }

@@ -231,7 +231,7 @@ impl Context<'_> {
         let id = self.touch(key)?;
         if !self.overlay.entry(id).is_known() {
             let base = match self.source.row(key) {
-                Found::Present(Stored { head, value }) => {
+                Found::Present(Stored { head, value, .. }) => {
                     self.charge(value.len() / 64)?;
                     let row = Row { tag: head.tag, value, ttl: head.deadline.map(Ttl::Until) };
                     Base::Present(head.version, row)

@@ -56,6 +56,25 @@ impl Timer {
         Ok(())
     }
 
+    /// Counts work that is done. Only later work finds that the time is up.
+    pub(super) fn note(&mut self, units: usize) {
+        self.units = self.units.saturating_add(units as u64);
+    }
+
+    pub(crate) fn time_max(&self) -> Duration {
+        self.time_max
+    }
+
+    pub(super) fn is_too_short_for(&self, units: usize) -> bool {
+        Duration::from_nanos((units as u64).saturating_mul(UNIT_NANOS)) > self.time_max
+    }
+
+    /// Allows ten times as much. Returns false if it has reached the limit.
+    pub(super) fn extend(&mut self, limit: Duration) -> bool {
+        let longer = limit.min(10 * self.time_max);
+        std::mem::replace(&mut self.time_max, longer) < longer
+    }
+
     fn is_up(&mut self, local_store: &dyn LocalStore) -> bool {
         let Some(cpu_start) = self.cpu_start else {
             return Duration::from_nanos(self.units.saturating_mul(UNIT_NANOS)) > self.time_max;

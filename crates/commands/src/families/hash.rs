@@ -2,7 +2,7 @@
 
 use super::collection::random::{Sample, choose};
 use super::collection::scan::Scan;
-use super::collection::{bulk_or_null, bulks, check_sizes, count_true, number, pairs};
+use super::collection::{bulk_or_null, bulks, check_sizes, number, pairs};
 use crate::arguments::{Arguments, integer, wrong_arity};
 use crate::collections::Hash;
 use crate::events::EventRule;
@@ -69,9 +69,9 @@ fn set(cx: &mut Context, arguments: &Arguments) -> Result<Value, Stop> {
     };
     check_sizes(arguments, &arguments.words[1..])?;
     let mut hash = open(cx, arguments)?;
-    let added = gather(pairs, |[field, value]| hash.set(cx, field, value, None))?;
+    let added = hash.set_all(cx, pairs)?;
     hash.save(cx)?;
-    Ok(count_true(&added))
+    Ok(number(added))
 }
 
 fn set_if_absent(cx: &mut Context, arguments: &Arguments) -> Result<Value, Stop> {
@@ -102,9 +102,9 @@ fn values(cx: &mut Context, arguments: &Arguments) -> Result<Value, Stop> {
 
 fn remove(cx: &mut Context, arguments: &Arguments) -> Result<Value, Stop> {
     let mut hash = open(cx, arguments)?;
-    let removed = gather(&arguments.words[1..], |field| hash.remove(cx, field))?;
+    let removed = hash.remove_all(cx, &arguments.words[1..])?;
     hash.save(cx)?;
-    Ok(count_true(&removed))
+    Ok(number(removed))
 }
 
 fn value_length(cx: &mut Context, arguments: &Arguments) -> Result<Value, Stop> {

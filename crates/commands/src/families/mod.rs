@@ -1,6 +1,6 @@
 //! The commands, with one module and one part of the table for each family.
 
-mod bitmap;
+pub(crate) mod bitmap;
 mod cluster;
 pub(crate) mod collection;
 mod connection;

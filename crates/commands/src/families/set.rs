@@ -3,9 +3,7 @@
 use super::collection::pop::pop_count;
 use super::collection::random::choose;
 use super::collection::scan::Scan;
-use super::collection::{
-    bulk_or_null, bulks, check_sizes, count_true, key_count, limit, number, signed_count,
-};
+use super::collection::{bulk_or_null, bulks, check_sizes, key_count, limit, number, signed_count};
 use crate::arguments::{Arguments, is, syntax_error};
 use crate::collections::Combination::{self, Difference, Intersection, Union};
 use crate::collections::{Aggregate, Operand, Set, count_common, sort_integers};
@@ -68,16 +66,16 @@ fn add(cx: &mut Context, arguments: &Arguments) -> Result<Value, Stop> {
     let members = &arguments.words[1..];
     check_sizes(arguments, members)?;
     let mut set = open(cx, arguments)?;
-    let added = gather(members, |member| set.add(cx, member))?;
+    let added = set.add_all(cx, members)?;
     set.save(cx)?;
-    Ok(count_true(&added))
+    Ok(number(added))
 }
 
 fn remove(cx: &mut Context, arguments: &Arguments) -> Result<Value, Stop> {
     let mut set = open(cx, arguments)?;
-    let removed = gather(&arguments.words[1..], |member| set.remove(cx, member))?;
+    let removed = set.remove_all(cx, &arguments.words[1..])?;
     set.save(cx)?;
-    Ok(count_true(&removed))
+    Ok(number(removed))
 }
 
 fn contains_each(cx: &mut Context, arguments: &Arguments) -> Result<Value, Stop> {

@@ -150,6 +150,7 @@ impl<'a> Pass<'a> {
             self.memory_bytes_max,
         );
         let result = body(&mut cx);
+        let time_given = cx.time_max();
         let wanted = cx.into_wanted();
         let premises = std::mem::take(&mut self.overlay.premises);
         let keys = self.overlay.touched().filter(|entry| !entry.is_page);
@@ -158,7 +159,7 @@ impl<'a> Pass<'a> {
         let checked = |value| self.overlay.check_new_bytes(limits.new_bytes_max).map(|()| value);
         let result = match result.and_then(checked) {
             Ok(value) => Ok(Ok(value)),
-            Err(stop) => self.handle_stop(stop, attempt, wanted).map(Err),
+            Err(stop) => self.handle_stop(stop, time_given, wanted).map(Err),
         };
         if result.is_ok() && self.try_join_group(attempt) {
             let request = attempt.request;
@@ -189,7 +190,7 @@ impl<'a> Pass<'a> {
     fn handle_stop(
         &mut self,
         stop: Stop,
-        attempt: &Attempt,
+        time_given: Duration,
         mut wanted: Wanted,
     ) -> Result<Value, Delay> {
         self.overlay.undo_writes();
@@ -202,7 +203,7 @@ impl<'a> Pass<'a> {
             Stop::TimeUp if self.latest_end.is_some_and(|end| now >= end) => Err(Delay::TimeUp),
             // Earlier runs may have used the time. It goes first in the next pass.
             Stop::TimeUp if self.cpu_start.is_some() && self.runs > 1 => Err(Delay::Busy),
-            Stop::TimeUp if attempt.time_max >= time_max => Ok(Value::error(format_args!(
+            Stop::TimeUp if time_given >= time_max => Ok(Value::error(format_args!(
                 "the call has exceeded the time {LIMIT_OF} {time_max:?}: nothing was applied"
             ))),
             Stop::TimeUp => Err(Delay::TimeUp),

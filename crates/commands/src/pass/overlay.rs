@@ -190,6 +190,18 @@ impl Entry {
         self.writer.is_none() && self.base.version() == version
     }
 
+    /// Whether the node's replica shows that the row has not changed since it was read.
+    pub(crate) fn is_current_in(&self, store: &dyn crate::LocalStore) -> bool {
+        match self.base {
+            _ if self.is_page => true,
+            Base::Unread => true,
+            Base::Guessed => false,
+            Base::Absent | Base::Present(..) => store.row(&self.key).is_some_and(|local| {
+                local.stored.map(|stored| stored.head.version) == self.base.version()
+            }),
+        }
+    }
+
     /// Whether the commit still writes the state of an earlier call that `undo` has replaced.
     /// Single calls on a collection share one write, so a hot queue shares its commits cheaply.
     fn keeps(&self, undo: &Undo) -> bool {
@@ -432,7 +444,7 @@ impl Overlay {
     }
 
     /// The entries of the current call.
-    pub(super) fn touched(&self) -> impl Iterator<Item = &Entry> + Clone {
+    pub(crate) fn touched(&self) -> impl Iterator<Item = &Entry> + Clone {
         self.touched.iter().map(|id| &self.entries[*id])
     }
 

@@ -4,13 +4,15 @@
 use super::overlay::{Amendment, Base, Entry, EntryId, State, UnitNumber};
 use super::{Commit, Environment};
 use crate::{Event, EventRecord, Row};
-use flotilla_types::{Change, Edit, Lifetime, Pages, Patch, planted_bug};
+use flotilla_types::{Change, Edit, Feature, Lifetime, Pages, Patch, Piece, planted_bug};
 use std::collections::BTreeMap;
 
 /// Strings up to this size are written whole.
 const WHOLE_BYTES_MAX: usize = 128;
 /// A change within this part of a page's size is written as one range.
 const RANGE_DIVISOR: usize = 8;
+/// A longer change may be several ones that have moved the bytes between them.
+const SEARCHED_BYTES_MIN: usize = 4 << 10;
 
 /// The last unit that has left a head of each collection with pages, by group and id. Two groups
 /// can have the same id if one has read a stale head.
@@ -109,7 +111,7 @@ impl Writer<'_> {
         last: &mut LastWrite<'a>,
         heads: &Heads,
     ) {
-        let Environment { local_store, limits, .. } = self.environment;
+        let Environment { local_store, limits, format_level, .. } = self.environment;
         let range_bytes_max = limits.page_bytes / RANGE_DIVISOR;
         let is_only = last.is_none() && state.stamp.unit == entry.stamp.unit;
         let is_unread = last.is_none() && matches!(entry.base, Base::Unread);
@@ -141,7 +143,7 @@ impl Writer<'_> {
                 let patch = Patch::keeping(&new.value);
                 push(edit(Edit::Patch { tag: new.tag, patch, lifetime: new.lifetime() }))
             }
-            Some(new) => push(change(old, new, range_bytes_max)),
+            Some(new) => push(change(old, new, range_bytes_max, format_level)),
             None if old.is_some() || is_unread => push(Change::Delete),
             None => {}
         }
@@ -163,7 +165,7 @@ fn take_records(open: &mut OpenEvents, unit: &[State], entries: &[Entry]) -> Vec
 }
 
 /// A change that spans more than `range_bytes_max` may become a patch.
-fn change(old: Option<&Row>, new: &Row, range_bytes_max: usize) -> Change {
+fn change(old: Option<&Row>, new: &Row, range_bytes_max: usize, format_level: u32) -> Change {
     let lifetime = match new.ttl {
         Some(_) if old.is_some_and(|old| old.ttl == new.ttl) => Lifetime::Keep,
         _ => new.lifetime(),
@@ -177,6 +179,15 @@ fn change(old: Option<&Row>, new: &Row, range_bytes_max: usize) -> Change {
         && let Some(patch) = Patch::between(old_value, &new.value, middle.len() / 2)
     {
         return edit(Edit::Patch { tag: new.tag, patch, lifetime });
+    }
+    if let Edit::Store { middle, .. } = &store
+        && middle.len().min(old_value.len()) > SEARCHED_BYTES_MIN
+        && !new.tag.has_pages
+        && Feature::PartsOfValues.is_allowed_at(format_level)
+        && let pieces = Piece::between(old_value, &new.value)
+        && pieces.iter().map(Piece::sent_bytes).sum::<usize>() <= middle.len() / 2
+    {
+        return edit(Edit::Pieces { tag: new.tag, pieces, lifetime });
     }
     let is_whole = new.is_string() && (old.is_none() || new.value.len() <= WHOLE_BYTES_MAX);
     if is_whole && new.ttl.is_none() {

@@ -99,6 +99,18 @@ impl Collection {
         Ok(())
     }
 
+    /// Like [`Collection::put_entry`], for many.
+    pub(crate) fn put_entries(
+        &mut self,
+        cx: &mut Context,
+        index: Index,
+        entries: Vec<super::Update>,
+    ) -> Result<(), Stop> {
+        let (count, replaced) = self.update_all(cx, index.tree, entries)?;
+        self.changes.index.added_entries += count - replaced;
+        Ok(())
+    }
+
     pub(crate) fn has_stale_entries(&self) -> bool {
         self.head.stale.is_some()
     }

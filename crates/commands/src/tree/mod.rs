@@ -11,7 +11,7 @@ pub(crate) mod check;
 mod detached;
 mod head;
 mod index;
-
+mod merge;
 mod path;
 mod read;
 mod removal;
@@ -24,6 +24,7 @@ pub(crate) mod tests;
 pub use detached::{DetachedPages, SweepStep};
 pub(crate) use head::Head;
 pub(crate) use index::Index;
+pub(crate) use merge::Update;
 pub(crate) use read::{Position, gather};
 pub(crate) use removal::RemovalWork;
 pub(crate) use rows::copy;
@@ -40,6 +41,10 @@ use std::ops::Range;
 
 /// The work of handling an item, in the units of `Context::charge`.
 pub(crate) const ITEM_WORK: usize = 5;
+/// From this many members on, a command changes them page by page.
+pub(crate) const MANY_MIN: usize = 8;
+/// The pages of so many updates are in memory together.
+const MERGED_MAX: usize = 512;
 /// A small collection has at most the size of this many pages.
 const SMALL_PAGES_MAX: usize = 4;
 /// The memory of an item and of the reply that a command builds from it, besides their strings.
@@ -386,6 +391,37 @@ impl Collection {
         Ok(())
     }
 
+    /// Changes many keys of a sorted tree with pages. Of equal keys, the last one counts. Returns
+    /// the number of distinct keys, and how many of them the tree had.
+    pub(crate) fn update_all(
+        &mut self,
+        cx: &mut Context,
+        tree: Tree,
+        mut updates: Vec<Update>,
+    ) -> Result<(u64, u64), Stop> {
+        assert!(self.has_pages() && tree.0 < TREES_MAX);
+        cx.hold(updates.iter().map(|update| size_of::<Update>() + update.key.len()).sum())?;
+        cx.charge(ITEM_WORK * updates.len())?;
+        updates.reverse();
+        updates.sort_by(|a, b| a.key.cmp(&b.key));
+        updates.dedup_by(|a, b| a.key == b.key);
+        if self.head.roots.len() <= tree.0 {
+            self.head.roots.resize(tree.0 + 1, Root::default());
+        }
+        let sizes = Sizes::new(cx.limits().page_bytes);
+        let found = gather(updates.chunks(MERGED_MAX), |updates| {
+            cx.charge(PAGE_WORK + 2 * ITEM_WORK * updates.len())?;
+            let mut rows = Rows::new(cx, &self.key, &self.head, &mut self.changes);
+            let (root, found) = merge::merge(&mut rows, sizes, &self.head.roots[tree.0], updates)?;
+            if root.page != self.head.roots[tree.0].page {
+                self.mark_changed();
+            }
+            self.head.roots[tree.0] = root;
+            self.changes.hold(cx).map(|()| found)
+        })?;
+        Ok((updates.len() as u64, found.iter().sum()))
+    }
+
     /// Whether it is too large to stay in one row.
     pub(crate) fn needs_pages(&self, cx: &Context) -> bool {
         let is_large = self.head.count() > cx.limits().small_items_max as u64
@@ -485,7 +521,7 @@ impl Collection {
         Rows::new(cx, &self.key, &self.head, &self.changes)
     }
 
-    fn mark_changed(&mut self) {
+    pub(crate) fn mark_changed(&mut self) {
         if self.state == State::Unchanged {
             self.state = State::Changed;
         }

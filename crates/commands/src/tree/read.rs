@@ -140,7 +140,7 @@ fn list_candidates(
 }
 
 /// Compares the first key of an entry with `key`.
-fn compare(
+pub(super) fn compare(
     source: &mut impl Source,
     entry: &Entry,
     level: u8,

@@ -33,6 +33,12 @@ impl Batches {
         Batches { rest: ranks, direction, count: FIRST_COUNT, passed: 0 }
     }
 
+    /// For a caller that probably needs all ranks: the first batch may take half of the memory.
+    pub(crate) fn of_all(cx: &Context, ranks: Range<u64>) -> Batches {
+        let count = (cx.room() / 2 / (2 * super::ITEM_BYTES)) as u64;
+        Batches { count: count.max(FIRST_COUNT), ..Batches::new(ranks, Direction::Forward) }
+    }
+
     /// Runs `read` on the next ranks, as a step that changes nothing. The caller must copy and hold
     /// what it keeps beyond the next batch.
     pub(crate) fn next<T>(

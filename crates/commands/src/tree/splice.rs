@@ -1,4 +1,4 @@
-//! Replaces a range of ranks with new items. Every change of a tree is such a splice.
+//! Replaces a range of ranks with new items. `merge` builds on it for many scattered keys.
 //!
 //! Pages are rewritten from the leaves up, under their old numbers. A page is cut if it is too
 //! large, and merged with a sibling if it is less than a quarter full. The pages at both ends of a
@@ -25,7 +25,7 @@ pub(super) trait Sink: Source {
 /// The sizes that a writer aims for. They are not part of the format.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Sizes {
-    page: usize,
+    pub(super) page: usize,
     /// Smaller than a page, because every command reads the head.
     root: usize,
     /// A larger item gets its own page.
@@ -36,7 +36,7 @@ pub(super) struct Sizes {
 
 /// Which pages are full after a cut.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Fill {
+pub(super) enum Fill {
     First,
     Last,
     Evenly,
@@ -50,16 +50,16 @@ struct Ends {
 }
 
 /// A page whose number can be used again.
-struct OldPage {
+pub(super) struct OldPage {
     number: u64,
-    bytes: Bytes,
+    pub(super) bytes: Bytes,
     totals: Totals,
 }
 
-struct Splice<'a, S> {
-    sink: &'a mut S,
-    sizes: Sizes,
-    fill: Fill,
+pub(super) struct Splice<'a, S> {
+    pub(super) sink: &'a mut S,
+    pub(super) sizes: Sizes,
+    pub(super) fill: Fill,
 }
 
 impl Sizes {
@@ -109,7 +109,7 @@ fn replace_entries(page: &[u8], span: Range<usize>, new: &[u8], sums: &mut Total
     [&page[..span.start], new, &page[span.end..]].concat()
 }
 
-fn write_leaf_entry(
+pub(super) fn write_leaf_entry(
     sink: &mut impl Sink,
     sizes: Sizes,
     key: &[u8],
@@ -128,7 +128,7 @@ fn write_leaf_entry(
 
 impl<S: Sink> Splice<'_, S> {
     /// Adds or removes levels until the root has the right size.
-    fn fit(&mut self, mut root: Root) -> Result<Root, Stop> {
+    pub(super) fn fit(&mut self, mut root: Root) -> Result<Root, Stop> {
         if root.page.is_empty() {
             return Ok(Root::default());
         }
@@ -266,14 +266,14 @@ impl<S: Sink> Splice<'_, S> {
         entry.child().ok_or_else(|| self.sink.damaged())
     }
 
-    fn open(&mut self, entry: &Entry) -> Result<OldPage, Stop> {
+    pub(super) fn open(&mut self, entry: &Entry) -> Result<OldPage, Stop> {
         let child = self.child(entry)?;
         let bytes = self.sink.load(&child)?;
         Ok(OldPage { number: child.number, totals: Totals::of_child(&child, &bytes), bytes })
     }
 
     /// Stores entries in place of the old pages, and returns the entries for the parent.
-    fn store(
+    pub(super) fn store(
         &mut self,
         joined: Bytes,
         sums: Totals,

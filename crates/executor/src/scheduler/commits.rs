@@ -280,7 +280,7 @@ impl Scheduler {
             let stored = row.and_then(|row| {
                 let deadline = if row.ttl.is_some() { Some(deadlines.next()??) } else { None };
                 let head = KeyHead::of_value(version?, row.tag, &row.value, deadline);
-                Some(Stored { head, value: row.value })
+                Some(Stored::new(head, row.value))
             });
             let version = version.or(old_version).unwrap_or_default();
             self.cache.add_committed(&key, stored, version, self.host.now());

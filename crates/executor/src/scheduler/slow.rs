@@ -2,6 +2,7 @@
 //! each other, and calls with their keys.
 //!
 //! Each run has ten times the time of the last, up to the limit of a call. Shorter runs go first.
+//! While no other call waits, a run gets that time without starting again.
 
 use super::batch::Member;
 use super::cache::Cache;
@@ -18,6 +19,7 @@ use flotilla_commands::{
 };
 use flotilla_types::{EventClasses, Instant, Key, Timestamp};
 use std::collections::BTreeMap;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::Waker;
 use std::time::Duration;
@@ -50,6 +52,8 @@ pub struct SlowRun {
     locks_premises: bool,
     time_max: Duration,
     waits: WaitLimits,
+    /// Set while other calls wait for the thread.
+    has_rivals: Arc<AtomicBool>,
 }
 
 pub struct SlowResult {
@@ -133,7 +137,7 @@ impl SlowRun {
         let cpu_start = cpu_time();
         // This thread does not see the queue. The checks find other commits.
         let rows = Rows::new(&self.cache, local_store, &self.lists, &|_| false);
-        let source = WaitingRows::new(rows, local_store, self.waits);
+        let source = WaitingRows::new(rows, local_store, self.waits, &self.has_rivals);
         let result = pass.run(&Attempt {
             request: &self.request,
             source: &source,
@@ -192,6 +196,7 @@ impl Scheduler {
             return;
         }
         let (_, call) = self.slow.waiting.pop_first().expect("a claim has a call");
+        self.slow.update_claim(waker);
         self.slow.has_thread = true;
         self.slow.is_running = true;
         if self.queue.has_lost(&call) && call.held.is_none() {
@@ -211,6 +216,11 @@ impl Scheduler {
         stats::add(&self.stats.slow_runs, 1);
         let host = self.host.clone();
         let now_micros = self.choose_time(&call, &*host.local_store());
+        // Other writers wait for its reservation.
+        let has_rivals = match call.held {
+            Some(_) => Arc::new(AtomicBool::new(true)),
+            None => Arc::clone(&self.slow.thread().has_claims),
+        };
         let result = host.run_slowly(SlowRun {
             request: call.request.clone(),
             cache: self.cache.clone(),
@@ -223,6 +233,7 @@ impl Scheduler {
             seed: call.seed,
             locks_premises: call.locks_premises,
             time_max: QUICK_TIME * 10u32.saturating_pow(call.overruns),
+            has_rivals,
             waits: WaitLimits {
                 keys_max: call.waits_max(),
                 page_bytes_max: self.options.fetch_bytes_max,

@@ -3,6 +3,8 @@
 use super::shedding::Pace;
 use crate::stats::GaugePart;
 use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::task::Waker;
 
 #[derive(Default)]
@@ -11,6 +13,8 @@ pub(super) struct SlowThread {
     is_taken: bool,
     /// By the number of the executor.
     claims: BTreeMap<usize, Claim>,
+    /// Whether there are any. The thread reads it.
+    pub(super) has_claims: Arc<AtomicBool>,
     pub(super) pace: Pace,
     pub(super) script_bytes: GaugePart,
 }
@@ -41,6 +45,7 @@ impl SlowThread {
             Some(claim) => self.claims.insert(executor, claim),
             None => self.claims.remove(&executor),
         };
+        self.has_claims.store(!self.claims.is_empty(), Relaxed);
         if before == Some(executor) {
             self.wake_successor(executor);
         }

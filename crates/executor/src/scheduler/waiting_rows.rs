@@ -10,6 +10,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::slice;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 /// A step that needs more rounds finds its pages one after the other.
 const ROUNDS_MAX: usize = 12;
@@ -22,6 +23,7 @@ pub(super) struct WaitingRows<'a> {
     rows: Rows<'a>,
     local_store: &'a dyn LocalStore,
     limits: WaitLimits,
+    has_rivals: &'a AtomicBool,
     keys: RefCell<Fetched>,
     key_waits: Cell<usize>,
     /// A command that runs again must find its pages, however many batches it has.
@@ -46,11 +48,13 @@ impl<'a> WaitingRows<'a> {
         rows: Rows<'a>,
         local_store: &'a dyn LocalStore,
         limits: WaitLimits,
+        has_rivals: &'a AtomicBool,
     ) -> WaitingRows<'a> {
         WaitingRows {
             rows,
             local_store,
             limits,
+            has_rivals,
             keys: RefCell::default(),
             key_waits: Cell::new(0),
             command_pages: RefCell::default(),
@@ -147,6 +151,10 @@ impl Source for WaitingRows<'_> {
 
     fn lists(&self) -> &[Arc<KeyList>] {
         self.rows.lists()
+    }
+
+    fn has_spare_time(&self) -> bool {
+        !self.has_rivals.load(Relaxed) && self.local_store.now() < self.limits.until
     }
 
     fn can_wait(&self) -> bool {

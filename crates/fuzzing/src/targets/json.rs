@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use flotilla_api::redis::Value as Reply;
 use flotilla_commands::MemoryStore;
+use flotilla_json::text::check_size;
 use flotilla_json::{Path, Value, Work, memory_bytes_to_parse};
 
 const DOCUMENT: &str = r#"{"a":[1,-2.5e3,[true,{"a":[null]}]],"b":{"a":"\u00e9\n","p":"^.$"}}"#;
@@ -17,8 +18,12 @@ const PATHS: [&str; 6] = [
 
 /// The text of a document gives the same document again.
 pub(super) fn document(input: &[u8]) {
+    for path in PATHS {
+        // Any stored text may be damaged.
+        let _ = Path::parse(path.as_bytes()).expect("a path").select(input, &mut Work::of(10_000));
+    }
     let Ok(value) = Value::parse(input) else { return };
-    assert_eq!(value.size().check(), Ok(()));
+    assert_eq!(check_size(value.to_text().as_bytes()), Ok(()));
     assert!(value.size().memory_bytes() <= memory_bytes_to_parse(input));
     assert!(serde_json::from_slice::<&serde_json::value::RawValue>(input).is_ok());
     assert_eq!(Value::parse(value.to_text().as_bytes()), Ok(value));
@@ -28,17 +33,14 @@ pub(super) fn document_seeds() -> Vec<Vec<u8>> {
     [DOCUMENT, r#" {"a":18446744073709551615, "a":"\ud83d\ude00"}"#].map(Vec::from).into()
 }
 
-/// The locations of a path lead to the values that it selects.
+/// A path selects whole values.
 pub(super) fn path(input: &[u8]) {
     let Ok(path) = Path::parse(input) else { return };
-    let root = Value::parse(DOCUMENT.as_bytes()).expect("a document");
-    let Ok(locations) = path.locate(&root, &mut Work::of(100_000)) else { return };
-    let values = path.select(&root).expect("it takes no more steps");
-    assert_eq!(locations.len(), values.len());
-    assert!(!path.is_static() || values.len() <= 1);
-    let mut copy = root.clone();
-    for (location, value) in locations.iter().zip(values) {
-        assert_eq!(copy.at_mut(location).as_deref(), Some(value));
+    let text = Value::parse(DOCUMENT.as_bytes()).expect("a document").to_text();
+    let Ok(matches) = path.select(text.as_bytes(), &mut Work::of(100_000)) else { return };
+    assert!(!path.is_static() || matches.len() <= 1);
+    for found in matches {
+        assert!(Value::parse(text[found.value].as_bytes()).is_ok());
     }
 }
 

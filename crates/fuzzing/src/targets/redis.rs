@@ -13,7 +13,15 @@ pub(super) fn commands(input: &[u8]) {
     for frame in frames {
         let Frame::Command(words) = frame else { continue };
         match Command::find(&words).map(|command| {
-            command.parse(&words, Limits { value_bytes_max: 64, now: Timestamp(1) }, Space::DEFAULT)
+            command.parse(
+                &words,
+                Limits {
+                    value_bytes_max: 64,
+                    now: Timestamp(1),
+                    access: flotilla_commands::ValueAccess::Ranges,
+                },
+                Space::DEFAULT,
+            )
         }) {
             Ok(Parsed::Keys(plan)) => assert!(!plan.operations.is_empty()),
             Ok(Parsed::Keyspace(

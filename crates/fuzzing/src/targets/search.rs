@@ -22,7 +22,7 @@ fn words(input: &[u8]) -> Vec<Bytes> {
 
 fn stored(tag: Tag, value: &[u8], deadline: Option<Timestamp>) -> Stored {
     let head = KeyHead::of_value(Version(1), tag, value, deadline);
-    Stored { head, value: Bytes::copy_from_slice(value) }
+    Stored::new(head, Bytes::copy_from_slice(value))
 }
 
 fn task(definition: &[u8], search: &[u8], step: Step) -> Task {

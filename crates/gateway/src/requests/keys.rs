@@ -38,7 +38,7 @@ impl Row {
 
     pub fn into_stored(self) -> Stored {
         let head = KeyHead::of_value(self.version, self.tag, &self.value, self.expires_at);
-        Stored { head, value: self.value }
+        Stored::new(head, self.value)
     }
 }
 

@@ -216,8 +216,9 @@ impl Shared {
             Call::Put { value, guard } => {
                 ("PUT", format!("{name}?"), condition(guard), Some(value))
             }
-            Call::PutWithTtl { value, ttl_ms } => {
-                ("PUT", format!("{name}?ttl={ttl_ms}ms&"), String::new(), Some(value))
+            Call::PutWithTtl { value, ttl_ms, is_lock } => {
+                let guard = if is_lock { Guard::Absent } else { Guard::Always };
+                ("PUT", format!("{name}?ttl={ttl_ms}ms&"), condition(guard), Some(value))
             }
             Call::Delete { guard } => ("DELETE", format!("{name}?"), condition(guard), None),
             Call::Increment { id } => {

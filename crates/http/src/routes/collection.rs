@@ -131,7 +131,7 @@ enum Step {
 impl Reader<'_> {
     /// `None` if the key has changed meanwhile.
     async fn read_page(&self, parameters: &ItemParameters) -> Result<Option<Bytes>, Problem> {
-        let Stored { head: KeyHead { tag, version, .. }, value } = self.head;
+        let Stored { head: KeyHead { tag, version, .. }, value, .. } = self.head;
         let summary = summarize(*tag, value).map_err(|error| self.damaged(error))?;
         let mut next = match &parameters.cursor {
             Some(cursor) => Some(Cursor::decode(&cursor.position).ok_or_else(|| {

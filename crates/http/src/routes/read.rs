@@ -8,23 +8,51 @@ use flotilla_api::{ErrorCode, Problem};
 use flotilla_gateway::requests::{Found, Row};
 use flotilla_gateway::{TypedRequest, requests};
 use flotilla_protocol::request::Failure;
-use flotilla_types::Condition;
+use flotilla_types::{Condition, Head, Operation, OperationResult};
 use hyper::StatusCode;
 
 pub(super) async fn get(request: &HttpRequest<'_>, key: &str) -> Result<Response, Problem> {
     let read = parse(request, key)?;
     let condition = request.condition()?;
+    let is_paged =
+        ["cursor", "limit", "rows"].iter().any(|name| request.query.value(name).is_some());
+    if request.method() == hyper::Method::HEAD
+        && !is_paged
+        && let Some(response) = Box::pin(head(request, key, &condition)).await?
+    {
+        return Ok(response);
+    }
     let mut found = request.submit(read)?.await;
     if found.as_ref().is_err_and(Failure::lacks_space) {
         found = Box::pin(retry(request, parse(request, key)?)).await;
     }
     let found = found.map_err(problem_of)?;
-    let is_paged =
-        ["cursor", "limit", "rows"].iter().any(|name| request.query.value(name).is_some());
     if is_paged || found.row.as_ref().is_some_and(|row| row.tag.is_collection()) {
         return Box::pin(collection::response(request, request.key(key)?, found, &condition)).await;
     }
     Ok(response(found, &condition))
+}
+
+/// Answers without reading the value. `None` for a collection, or a stale read.
+async fn head(
+    request: &HttpRequest<'_>,
+    key: &str,
+    condition: &Condition,
+) -> Result<Option<Response>, Problem> {
+    if !matches!(request.query.consistency()?, Consistency::Linearizable) {
+        return Ok(None);
+    }
+    let read = requests::run(vec![Operation::Head(request.key(key)?)]);
+    let (row, length) = match request.submit(read)?.await.map_err(problem_of)?.results[..] {
+        [OperationResult::Head(head)] if head.tag.is_collection() => return Ok(None),
+        [OperationResult::Head(Head { version, tag, expires_at, value_bytes, .. })] => {
+            (Some(Row { version, tag, value: Default::default(), expires_at }), value_bytes)
+        }
+        _ => (None, 0),
+    };
+    let response = response(Found { row, lag_ms: None }, condition);
+    let has_value = response.status == StatusCode::OK;
+    Ok(Some(if has_value { response.with_unsent_body(length.into()) } else { response }))
 }
 
 fn parse(request: &HttpRequest<'_>, key: &str) -> Result<TypedRequest<Found>, Problem> {

@@ -8,16 +8,24 @@ mod expression;
 mod parse;
 mod select;
 
+use crate::text::{Child, value_end};
 use crate::{Error, STEPS_MAX, Value};
 use expression::Expression;
 use parse::Syntax;
 use select::Walk;
+use std::ops::Range;
 
-/// The position of a value in each array or object around it, from the root inward.
-pub type Location = Vec<u32>;
-
-/// The steps that remembering a match costs, besides one for each level of its [`Location`].
+/// The steps that remembering a match costs.
 const STEPS_PER_MATCH: usize = 8;
+const SKIPPED_BYTES_PER_STEP: usize = 128;
+
+/// A selected value in the text of a document.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Match {
+    /// Where its name begins, if it is a member. Otherwise the start of the value.
+    pub start: usize,
+    pub value: Range<usize>,
+}
 
 #[derive(Clone, Debug)]
 pub struct Path {
@@ -113,6 +121,10 @@ impl Work {
         self.steps_left = self.steps_left.checked_sub(steps).ok_or(Error::TooMuchWork)?;
         Ok(())
     }
+
+    pub(crate) fn spend_on_text(&mut self, skipped_bytes: usize) -> Result<(), Error> {
+        self.spend(1 + skipped_bytes / SKIPPED_BYTES_PER_STEP)
+    }
 }
 
 impl Segment {
@@ -172,41 +184,23 @@ impl Path {
         }
     }
 
-    /// The selected values. With `..`, outer matches come before inner ones.
-    ///
-    /// # Errors
-    /// If that takes more than [`STEPS_MAX`] steps.
-    pub fn select<'a>(&self, root: &'a Value) -> Result<Vec<&'a Value>, Error> {
-        self.select_within(root, &mut Work::default())
-    }
-
-    /// Like [`Path::select`].
+    /// Finds values in the stored text of a document. With `..`, outer matches come before inner
+    /// ones.
     ///
     /// # Errors
     /// If `work` has too few steps.
-    pub fn select_within<'a>(
-        &self,
-        root: &'a Value,
-        work: &mut Work,
-    ) -> Result<Vec<&'a Value>, Error> {
-        let mut values = Vec::new();
-        Walk::new(root, work).follow(&self.segments, root, &mut |value, _| {
-            values.push(value);
-            STEPS_PER_MATCH
+    pub fn select(&self, text: &[u8], work: &mut Work) -> Result<Vec<Match>, Error> {
+        if self.is_root() {
+            return Ok(vec![Match { start: 0, value: 0..text.len() }]);
+        }
+        let mut matches = Vec::new();
+        let root = Child { start: 0, value: 0 };
+        Walk::new(text, work).follow(&self.segments, root, &mut |found, work| {
+            let value = found.value as usize..value_end(text, found.value as usize);
+            work.spend_on_text(value.len())?;
+            matches.push(Match { start: found.start as usize, value });
+            work.spend(STEPS_PER_MATCH)
         })?;
-        Ok(values)
-    }
-
-    /// The locations of the values that [`Path::select`] returns.
-    ///
-    /// # Errors
-    /// If `work` has too few steps.
-    pub fn locate(&self, root: &Value, work: &mut Work) -> Result<Vec<Location>, Error> {
-        let mut locations = Vec::new();
-        Walk::new(root, work).follow(&self.segments, root, &mut |_, location| {
-            locations.push(location.to_vec());
-            STEPS_PER_MATCH + location.len()
-        })?;
-        Ok(locations)
+        Ok(matches)
     }
 }

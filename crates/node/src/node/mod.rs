@@ -114,6 +114,7 @@ impl Node {
             peers,
             is_shutting_down: false,
             paused_until: Instant::ZERO,
+            quick_read: Box::new(|_| None),
         };
         let run = rng.next_u64();
         let mut turn = Turn::starting_at(run >> 16);
@@ -159,6 +160,11 @@ impl Node {
     /// HOST:PORT of this node's Sentinel, for the status.
     pub fn set_sentinel(&mut self, address: String) {
         self.sentinel = Some(address);
+    }
+
+    /// Without it, writes that have no effect go to the log too.
+    pub fn set_quick_read(&mut self, read: crate::turn::QuickRead) {
+        self.cx.quick_read = read;
     }
 
     /// Whether clients are connected, or can connect. The removal of this node waits for them.

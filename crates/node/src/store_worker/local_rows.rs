@@ -70,7 +70,7 @@ impl LocalRows {
     pub fn row(&self, key: &Key) -> Option<LocalRow> {
         let shard = self.shard_of(key)?;
         let stored = match self.store.read(shard, key) {
-            RowLookup::Value(head, value) => Some(Stored { head, value }),
+            RowLookup::Value(head, value) => Some(Stored::new(head, value)),
             RowLookup::Absent => None,
             RowLookup::Unreadable => return None,
         };

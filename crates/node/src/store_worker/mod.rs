@@ -99,7 +99,11 @@ impl<S: StateStore> StoreWorker<S> {
 
     /// Whether the job takes a few microseconds, and never waits for the disk.
     pub fn is_quick(&self, job: &StoreJob) -> bool {
-        matches!(job, StoreJob::Apply(runs) if self.applier.is_quick(runs))
+        match job {
+            StoreJob::Apply(runs) => self.applier.is_quick(runs),
+            StoreJob::ReadPart { replica, read, .. } => self.applier.is_quick_read(*replica, read),
+            _ => false,
+        }
     }
 
     /// Runs a job, and returns its result.

@@ -52,7 +52,11 @@ pub(crate) struct Context {
     pub(crate) is_shutting_down: bool,
     /// Until then, a backup looks for a moment without writes.
     pub(crate) paused_until: Instant,
+    pub(crate) quick_read: QuickRead,
 }
+
+/// Reads a row of the store. The outer `None` means that this would take long.
+pub type QuickRead = Box<dyn Fn(&[u8]) -> Option<Option<bytes::Bytes>> + Send + Sync>;
 
 impl Context {
     /// For `planted_bug!`.

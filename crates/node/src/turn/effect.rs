@@ -14,8 +14,7 @@ use flotilla_search::{Changes, Work, Write};
 use flotilla_state_machine::{
     GroupApply, PageJob, PageRead, RecoveryJob, ReplicaState, ScanJob, ShardView, ViewRead,
 };
-use flotilla_storage::disk::Disk;
-use flotilla_storage::log::{LogBatch, LogError, RaftLog};
+use flotilla_storage::log::LogBatch;
 use flotilla_storage::store::layout::RowPrefix;
 use flotilla_types::{
     DatabaseSet, GroupId, IdSet, Instant, Key, LogIndex, NodeId, ReplicaKey, ShardId, Slots, Space,
@@ -173,18 +172,6 @@ pub struct LogJob {
 pub struct LogRead {
     pub replica: ReplicaKey,
     pub range: Range<LogIndex>,
-}
-
-impl LogJob {
-    /// Appends the batch in the newest format.
-    ///
-    /// # Errors
-    /// As [`RaftLog::append`].
-    pub fn append_to(&self, log: &mut RaftLog<impl Disk>) -> Result<(), LogError> {
-        log.enable_sector_checksums()?;
-        log.enable_continuation_marks();
-        log.append(&self.batch)
-    }
 }
 
 /// One job for the apply thread.

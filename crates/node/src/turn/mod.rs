@@ -10,6 +10,7 @@ mod follow_up;
 pub(crate) mod lock_check;
 mod waiter;
 
+pub use context::QuickRead;
 pub(crate) use context::{Context, ControlGroup, Fitness, LocalReplica};
 pub(crate) use follow_up::{
     ControlApplied, ControlRecovery, FollowUp, LocalRequest, PartId, Proposer, ScanPartRequest,

@@ -5,7 +5,6 @@ use super::{Queued, Values};
 use crate::Session;
 use crate::error::BatchError;
 use flotilla_commands::{CallRequest, Invocation, Parsed};
-use flotilla_executor::fetch_limit;
 use flotilla_types::{Check, IdMap, Key, Operation, ShardId};
 
 /// A command, or the commands of a `MULTI`.
@@ -77,6 +76,11 @@ impl Batch<'_> {
                 match queued.parsed {
                     Parsed::NeedsExecutor => return Content::NeedsExecutor,
                     Parsed::SetIfAbsent(_) => content = Content::SetIfAbsent,
+                    // A shard counts each such edit as a copy of its value. A call makes one edit
+                    // of all.
+                    ref parsed if parsed.edits_bits() && self.commands().nth(1).is_some() => {
+                        return Content::NeedsExecutor;
+                    }
                     _ => {}
                 }
             }
@@ -112,11 +116,6 @@ impl Batch<'_> {
             }
         }
         work.has_many_edits = work.is_joined && edits > EDITS_MAX && self.has_many_edits();
-        if work.has_gets {
-            let commands = self.commands().map(|queued| queued.command);
-            let keys = self.operations().map(Operation::key);
-            work.fetch_limit = fetch_limit(&*service.node, commands, keys);
-        }
         let shard = self.parts[0].shard;
         let may_span = shard.is_none() || self.parts.iter().any(|part| part.shard != shard);
         // For a write, only the keys that can give it a home count.

@@ -69,8 +69,6 @@ pub(super) struct Work {
     /// Whether it has one part, whose writes watches need not see one by one.
     pub(super) is_one_unit: bool,
     pub(super) has_gets: bool,
-    /// The most bytes of values that this node fetches for commands that need only a part of them.
-    pub(super) fetch_limit: Option<u32>,
     /// Whether one shard gets more than [`EDITS_MAX`].
     pub(super) has_many_edits: bool,
     pub(super) spans_shards: bool,
@@ -106,12 +104,7 @@ fn first_form(work: &Work) -> Form {
 }
 
 fn first_form_of_plans(work: &Work) -> Form {
-    let limit_before_call = work.limit_before_call();
-    let value_bytes_max = limit_before_call.into_iter().chain(work.space_for_values()).min();
-    // A call that only reads chooses by itself where it runs.
-    if limit_before_call.is_some() && !work.writes {
-        return first_call(work);
-    }
+    let value_bytes_max = work.limit_before_call().into_iter().chain(work.space_for_values()).min();
     let may_share_commit = work.writes && (work.is_joined || work.is_small());
     if may_share_commit && work.has_home && (work.spans_shards || work.has_transaction) {
         return first_call(work);
@@ -186,7 +179,6 @@ impl Work {
             has_transaction: false,
             is_one_unit: false,
             has_gets: false,
-            fetch_limit: None,
             has_many_edits: false,
             spans_shards: false,
             has_home: false,
@@ -208,14 +200,12 @@ impl Work {
         self.content != Content::Plans || (self.is_joined && self.has_many_edits)
     }
 
-    /// With larger values, only a call keeps all replies through a failover, or leaves the values
-    /// at their leader.
+    /// With larger values, only a call keeps all replies through a failover.
     fn limit_before_call(&self) -> Option<u32> {
         if !self.has_gets || self.source == Source::LoneMulti {
             return None;
         }
-        let kept = (self.is_joined && self.writes).then_some(KEPT_BYTES_MAX as u32);
-        self.fetch_limit.into_iter().chain(kept).min()
+        (self.is_joined && self.writes).then_some(KEPT_BYTES_MAX as u32)
     }
 
     fn space_for_values(&self) -> Option<u32> {

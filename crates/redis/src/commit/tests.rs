@@ -11,7 +11,6 @@ use flotilla_protocol::session::KEPT_BYTES_MAX;
 use flotilla_types::{Outcome, Space};
 
 const SPACE: u32 = 1 << 20;
-const FETCHED: u32 = 41 << 10;
 const KEPT: u32 = KEPT_BYTES_MAX as u32;
 const LANE: Source = Source::Lane { space: SPACE };
 
@@ -170,13 +169,6 @@ fn large_values_need_a_call() {
     let with_gets = Work { has_gets: true, ..joined(Plans) };
     row(with_gets, &[too_large(), refused()], &[up_to(KEPT), UNITS, Divide]);
     row(Work { source: Source::Lane { space: 100 }, ..with_gets }, &[], &[up_to(100)]);
-
-    let of_part = |work| Work { has_gets: true, fetch_limit: Some(FETCHED), ..work };
-    row(of_part(read(WholeStep)), &[refused()], &[CALL, WAITING]);
-    row(of_part(read(LANE)), &[refused()], &[CALL, Divide]);
-    row(of_part(write(WholeStep, Plans)), &[too_large()], &[up_to(FETCHED), UNITS]);
-    // It fetches whole values. Only its busy keys or its commands make it a call.
-    row(of_part(read(LoneMulti)), &[too_large()], &[TRANSACTION, Fail]);
 }
 
 #[test]
@@ -242,7 +234,7 @@ fn all_work_ends_after_three_forms_and_repeats_no_effect() {
     let errors = errors();
     for source in [WholeStep, LANE, LoneMulti] {
         for content in [Plans, SetIfAbsent, NeedsExecutor] {
-            for bits in 0..1 << 10 {
+            for bits in 0..1 << 9 {
                 let has = |bit: u32| bits & (1 << bit) != 0;
                 let work = Work {
                     writes: has(0),
@@ -250,11 +242,10 @@ fn all_work_ends_after_three_forms_and_repeats_no_effect() {
                     has_transaction: has(2),
                     is_one_unit: has(3),
                     has_gets: has(4),
-                    fetch_limit: has(5).then_some(FETCHED),
-                    has_many_edits: has(6),
-                    spans_shards: has(7),
-                    has_home: has(8),
-                    operations: if has(9) { 300 } else { 2 },
+                    has_many_edits: has(5),
+                    spans_shards: has(6),
+                    has_home: has(7),
+                    operations: if has(8) { 300 } else { 2 },
                     ..Work::new(source, content)
                 };
                 check_rules(&work, next_form(&work, None), &errors, 0);

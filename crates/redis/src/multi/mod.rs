@@ -139,7 +139,8 @@ impl Multi {
                 bytes
             };
             self.words += words.len();
-            self.grow(parsed.operations().len().max(1), bytes, service)?;
+            let operations = if parsed.edits_bits() { 1 } else { parsed.operations().len().max(1) };
+            self.grow(operations, bytes, service)?;
             for mutation in parsed.operations().iter().filter_map(Operation::mutation) {
                 self.written.insert(mutation.key.clone());
             }

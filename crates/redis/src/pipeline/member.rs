@@ -145,13 +145,22 @@ impl Member {
     }
 }
 
+/// What a command adds to a transaction with others. An edit of bits joins them only in a call.
+pub(super) fn joined_bytes(parsed: &Parsed) -> usize {
+    if parsed.edits_bits() {
+        0
+    } else {
+        parsed.operations().iter().map(Operation::data_bytes).sum()
+    }
+}
+
 impl Session<'_> {
     /// Whether a command can wait in a pipeline. The others end a step, and run alone: they block,
     /// use a whole database, or concern the server or the connection.
     pub(super) fn may_join(&self, parsed: &Parsed) -> bool {
         let fits = |operations: &[Operation]| {
             (1..=Transaction::OPERATIONS_MAX).contains(&operations.len())
-                && operations.iter().map(Operation::data_bytes).sum::<usize>() <= BYTES_MAX
+                && joined_bytes(parsed) <= BYTES_MAX
         };
         match parsed {
             Parsed::Reply(_) | Parsed::NeedsExecutor => true,
@@ -164,7 +173,7 @@ impl Session<'_> {
 
     fn may_join_whole(&self, multi: &Multi) -> bool {
         let parsed = || multi.queued().iter().map(|queued| &queued.parsed);
-        let data_bytes = || parsed().flat_map(Parsed::operations).map(Operation::data_bytes).sum();
+        let data_bytes = || parsed().map(joined_bytes).sum();
         // `MSETNX` joins as a call, which has lower limits than its transaction.
         let has_set_if_absent = parsed().any(|parsed| matches!(parsed, Parsed::SetIfAbsent(_)));
         let needs_executor = parsed().any(|parsed| *parsed == Parsed::NeedsExecutor);

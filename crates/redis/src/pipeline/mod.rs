@@ -35,7 +35,7 @@ use flotilla_api::redis::Value;
 use flotilla_commands::{Invocation, Parsed, reply_bytes};
 use flotilla_protocol::keyspace::SlotMap;
 use flotilla_protocol::request::{Failure, FailureReason};
-use flotilla_types::{Operation, Permit, SMALL_BYTES_MAX, Transaction};
+use flotilla_types::{Permit, SMALL_BYTES_MAX, Transaction};
 use gets::Gets;
 use member::Member;
 use packed::Packed;
@@ -145,10 +145,7 @@ impl<'a> Pipeline<'a> {
             let data_bytes = match parsed {
                 Parsed::Reply(Value::Status(_)) => continue,
                 Parsed::Reply(reply) => reply_bytes(reply),
-                _ => {
-                    parsed.operations().iter().map(Operation::data_bytes).sum::<usize>()
-                        / GAP_DIVISOR
-                }
+                _ => member::joined_bytes(parsed) / GAP_DIVISOR,
             };
             self.bytes += data_bytes.max(words.iter().map(Bytes::len).sum());
             self.operations += parsed.operations().len();

@@ -57,7 +57,11 @@ const COMMANDS: &[&str] = &[
     "unsubscribe",
 ];
 /// None of these commands has a value or a deadline.
-const LIMITS: Limits = Limits { value_bytes_max: 0, now: Timestamp(0) };
+const LIMITS: Limits = Limits {
+    value_bytes_max: 0,
+    now: Timestamp(0),
+    access: flotilla_commands::ValueAccess::NeedsCall,
+};
 const COMMAND_BYTES_MAX: usize = 4 << 10;
 
 /// The other end of a connection.

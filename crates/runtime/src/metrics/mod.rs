@@ -275,6 +275,11 @@ fn write_raft(exposition: &mut Exposition, node: &NodeStats, unapplied_bytes_max
             "Mutations in proposed Raft entries.",
             node.mutations,
         ),
+        Sample::counter(
+            "flotilla_writes_without_effect_total",
+            "Writes that changed nothing, and were answered without a Raft entry.",
+            node.writes_without_effect,
+        ),
         Sample::counter("flotilla_raft_messages_total", "Raft messages sent.", node.raft_messages),
         Sample::gauge(
             "flotilla_unapplied_entries",
@@ -331,6 +336,11 @@ fn write_log(exposition: &mut Exposition, node: &NodeStats, log: &LogNumbers) {
             "flotilla_log_sync_recent_seconds",
             "Average duration of the last syncs of the Raft log.",
             Duration::from_nanos(log.sync_nanos_recent.get()).as_secs_f64(),
+        ),
+        Sample::counter(
+            "flotilla_log_overlapped_syncs_total",
+            "Syncs of the Raft log that began while another one was running.",
+            log.overlapped_syncs.get(),
         ),
         Sample::counter(
             "flotilla_log_jobs_total",

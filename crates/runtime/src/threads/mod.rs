@@ -16,6 +16,7 @@ mod probes;
 mod read;
 mod rotation;
 mod store;
+mod sync_pace;
 #[cfg(test)]
 mod tests;
 
@@ -59,12 +60,16 @@ pub(crate) struct Watch(Arc<AtomicU64>);
 impl Watch {
     pub(crate) fn begin(&self, clock: &Clock) -> Instant {
         let now = clock.instant();
-        self.0.store(now.as_nanos().max(1), Ordering::Relaxed);
+        self.set(Some(now));
         now
     }
 
+    pub(crate) fn set(&self, began: Option<Instant>) {
+        self.0.store(began.map_or(0, |began| began.as_nanos().max(1)), Ordering::Relaxed);
+    }
+
     pub(crate) fn end(&self) {
-        self.0.store(0, Ordering::Relaxed);
+        self.set(None);
     }
 
     /// The current job, if there is one, counts as begun now.

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | a get that memory can answer | the caller's |
 //! | another get, while tables are in the page cache | the caller's |
+//! | the row of a write that may have no effect, in these two cases | the caller's |
 //! | another get, and a prefetch | `read` |
 //! | a get of a large value | `read-large`, once the reply has space |
 //! | a scan, a page, a step of a snapshot or a scrub | `scan` |
@@ -13,6 +14,7 @@ use super::StoreContext;
 use super::pace::Pace;
 use super::pool::{Lane, Pool};
 use crate::mailbox::{Mailbox, Report};
+use bytes::Bytes;
 use flotilla_gateway::UnreadReplies;
 use flotilla_host::clock::Clock;
 use flotilla_host::data_dir::StoreFailure;
@@ -35,6 +37,7 @@ const SPACE_TIMEOUT: Duration = Duration::from_millis(500);
 const SPACE_PAUSE: Duration = Duration::from_millis(1);
 /// Each step of a search counts as at least this much, so that their queue is short too.
 const SEARCH_STEP_BYTES: usize = 64 << 10;
+const EARLY_READS_MAX: usize = 8;
 
 /// A reply, and the damage that its read found.
 type Answer = (Reply, Option<StoreEvent>);
@@ -55,6 +58,8 @@ struct Shared<S> {
     unread: UnreadReplies,
     clock: Clock,
     pace: Pace,
+    /// Counts the reads that [`Reader::read_quickly`] has passed to other threads.
+    early_reads: flotilla_types::Pool,
     /// When a large get last reserved space, in nanoseconds.
     reserved_at: AtomicU64,
 }
@@ -141,6 +146,7 @@ impl<S: StateStore> Readers<S> {
             unread: context.unread.clone(),
             clock: context.clock,
             pace: Pace::default(),
+            early_reads: flotilla_types::Pool::new(EARLY_READS_MAX),
             reserved_at: AtomicU64::new(0),
         };
         Readers { reader: Reader(Arc::new(shared)), failure: context.failure.clone() }
@@ -251,7 +257,36 @@ impl<S: StateStore> Reader<S> {
     }
 }
 
+impl<S: StateStore> Reader<S> {
+    /// See [`flotilla_node::turn::QuickRead`].
+    pub(crate) fn read_quickly(&self, row: &[u8]) -> Option<Option<Bytes>> {
+        let shared = &self.0;
+        if let Some(found) = shared.store.get_cached(row) {
+            return Some(found);
+        }
+        if !shared.pace.is_slow() {
+            return shared.read_row_timed(row);
+        }
+        // The apply thread needs the row soon. And only reads show that the disk is fast again.
+        if let Some(permit) = shared.early_reads.reserve(1) {
+            let (shared, row) = (Arc::clone(shared), row.to_vec());
+            self.0.pools.small.push(Lane::Store, move |_| {
+                shared.read_row_timed(&row);
+                drop(permit);
+            });
+        }
+        None
+    }
+}
+
 impl<S: StateStore> Shared<S> {
+    fn read_row_timed(&self, row: &[u8]) -> Option<Option<Bytes>> {
+        let began = self.clock.instant();
+        let found = self.store.get(row);
+        self.pace.note(self.clock.instant().saturating_since(began));
+        found.ok()
+    }
+
     fn read_tables(self: &Arc<Self>, job: ReadJob) -> Option<Answer> {
         let began = self.clock.instant();
         if let Some(refusal) = self.refusal_at(&job, began) {

@@ -98,7 +98,7 @@ pub(crate) fn value_of_sort_bytes(bytes: Bytes, kind: &Kind) -> Option<Value> {
 fn value_at(document: &Document, location: &Location) -> Option<Value> {
     let found = document.find(location);
     if let Found::Json(values) = &found
-        && let flotilla_json::Value::Number(number) = values[0]
+        && let flotilla_json::Value::Number(number) = &values[0]
     {
         return Some(Value::Number(Number::of_json(*number)));
     }

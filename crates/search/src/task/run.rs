@@ -85,7 +85,7 @@ impl<'a> Run<'a> {
                 return Err(Stop::Conflict);
             }
             let head = KeyHead::of_value(Version(0), *tag, value, None);
-            add(key, &Stored { head, value: value.clone() })?;
+            add(key, &Stored::new(head, value.clone()))?;
         }
         planted_bug!(self.rows, SearchChecksOnlyNewValues, writes.clear());
         for key in BTreeSet::from_iter(writes.iter().map(|write| &write.key)) {

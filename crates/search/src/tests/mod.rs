@@ -62,7 +62,7 @@ impl Index {
         let row = |(name, document): (u8, &_)| {
             let value = Bytes::copy_from_slice(AsRef::<str>::as_ref(document).as_bytes());
             let head = KeyHead::of_value(Version(1), Tag::of(ValueType::Json), &value, None);
-            (Key::new(vec![name]).unwrap(), Stored { head, value })
+            (Key::new(vec![name]).unwrap(), Stored::new(head, value))
         };
         let shard = MemoryShard::of((b'a'..).zip(documents).map(row).collect());
         Index::new(&format!("ON JSON {schema}"), vec![shard])

@@ -189,6 +189,16 @@ fn key_that_cannot_be_read_is_rejected_and_the_others_are_found() {
 }
 
 #[test]
+fn several_fields_can_select_the_same_large_array() {
+    let document = format!(r#"{{"t":[{}"z"],"n":1}}"#, r#""abc","#.repeat(120_000));
+    let schema = "SCHEMA $.t[*] AS a TAG $.t AS b TEXT $..n AS n NUMERIC";
+    let index = Index::of_documents(schema, &[document]);
+    // The oracle reads each field twice, which exceeds the work of one document.
+    let found = index.search_in(&index.shards, &words("@a:{z} NOCONTENT")).unwrap();
+    assert_eq!(found.keys(), "a");
+}
+
+#[test]
 fn content_beyond_its_limit_fails_the_search() {
     let index = Index::of_documents("SCHEMA $.t TAG", &[format!("\"{}\"", "x".repeat(1 << 20))]);
     let copies = String::from_iter((0..17).map(|number| format!(" $ AS c{number}")));

@@ -16,8 +16,9 @@ use flotilla_protocol::status::{Figures, Location};
 use flotilla_protocol::terms::PackedTerms;
 use flotilla_protocol::transaction::{Part, ShardRead, ShardReply, Vote};
 use flotilla_types::{
-    Change, ClusterId, DatabaseSet, GroupId, Instant, Key, Mutation, MutationResult, NodeId,
-    OperationResult, RequestId, ShardId, Tag, Timestamp, TransactionResult, Version, WriteRefusal,
+    Change, ClusterId, DatabaseSet, GroupId, Head, Instant, Key, Mutation, MutationResult, NodeId,
+    Operation, OperationResult, RequestId, ShardId, Tag, Timestamp, TransactionResult, Version,
+    WriteRefusal,
 };
 use futures_util::future::LocalBoxFuture;
 use std::cell::{Cell, RefCell};
@@ -253,6 +254,9 @@ impl FakeNode {
             }
             Request::GetStale { .. } => Reply::Stale { lag_ms: 17, reply: Box::new(Reply::Absent) },
             Request::Write(mutation) => Reply::Written(self.write(mutation)),
+            Request::Transaction(ref read) if let [Operation::Head(key)] = &read.then[..] => {
+                self.head(key)
+            }
             Request::Transaction(transaction) => {
                 let write = |mutation| OperationResult::Written(self.write(mutation));
                 let results = transaction.mutations().cloned().map(write).collect();
@@ -266,6 +270,19 @@ impl FakeNode {
             Request::ClusterStatus => Reply::Status(Bytes::from_static(b"{\"nodes\":[]}")),
             other => panic!("tests with real nodes cover {other:?}"),
         }
+    }
+
+    fn head(&self, key: &Key) -> Reply {
+        let result = match self.reply(Request::Get { key: key.clone() }) {
+            Reply::Value { version, tag, value, expires_at } => {
+                let value_bytes = value.len() as u32;
+                let read_at = Timestamp(0);
+                OperationResult::Head(Head { version, tag, value_bytes, expires_at, read_at })
+            }
+            Reply::Absent => OperationResult::Absent,
+            failed => return failed,
+        };
+        Reply::Transaction(TransactionResult { succeeded: true, results: vec![result] })
     }
 
     /// Reads a part that has only gets.

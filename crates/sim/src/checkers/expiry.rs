@@ -13,14 +13,31 @@ pub(crate) const EARLY_MAX: Duration = Duration::from_secs(2);
 /// A write does not take effect later, because no node accepts a request after its timeout.
 const UNKNOWN_MAX: Duration = Duration::from_secs(20);
 
-fn expiring_by_key(operations: &[Operation]) -> BTreeMap<KeyNumber, Vec<&Operation>> {
-    let mut by_key: BTreeMap<KeyNumber, Vec<&Operation>> = BTreeMap::new();
-    for operation in operations.iter().filter(|o| matches!(o.call, Call::PutWithTtl { .. })) {
-        by_key.entry(operation.key).or_default().push(operation);
+/// An attempt to take a lock also counts as a read: of the holder's value, or of an absent key.
+fn expiring_by_key(operations: &[Operation]) -> BTreeMap<KeyNumber, Vec<Operation>> {
+    let value_of_version = |operation: &Operation| match operation.answer {
+        Answer::Put { version, .. } => Some(((operation.key, version), operation.written()?)),
+        Answer::Value { version, value } => Some(((operation.key, version), value)),
+        _ => None,
+    };
+    let values: BTreeMap<_, _> = operations.iter().filter_map(value_of_version).collect();
+    let mut by_key: BTreeMap<KeyNumber, Vec<Operation>> = BTreeMap::new();
+    for operation in operations {
+        let Call::PutWithTtl { is_lock, .. } = operation.call else { continue };
+        let all = by_key.entry(operation.key).or_default();
+        let read = |answer| Operation { call: Call::Get, answer, ..*operation };
+        match operation.answer {
+            Answer::GuardFailed { present: Some(version) } => {
+                let holder = values.get(&(operation.key, version));
+                all.extend(holder.map(|&value| read(Answer::Value { version, value })));
+            }
+            Answer::Put { .. } if is_lock => all.extend([read(Answer::Absent), *operation]),
+            _ => all.push(*operation),
+        }
     }
     for operation in operations.iter().filter(|o| o.call == Call::Get) {
         if let Some(all) = by_key.get_mut(&operation.key) {
-            all.push(operation);
+            all.push(*operation);
         }
     }
     by_key
@@ -45,7 +62,7 @@ pub fn check_never_back(operations: &[Operation]) -> Result<(), Violation> {
                 *first = (*first).min(returned);
             }
         }
-        let absent: Vec<&&Operation> =
+        let absent: Vec<&Operation> =
             operations.iter().filter(|o| o.answer == Answer::Absent).collect();
         for read in &operations {
             let Answer::Value { value, .. } = read.answer else { continue };
@@ -88,7 +105,12 @@ pub fn check_not_early(operations: &[Operation]) -> Result<(), Violation> {
                         precedes(o, write) || o.invoked + UNKNOWN_MAX < write.invoked
                     };
                     others.any(|o| {
-                        o.answer != Answer::NotApplied && !is_over(o) && !precedes(read, o)
+                        // A lock replaces no value.
+                        let is_lock = matches!(o.call, Call::PutWithTtl { is_lock: true, .. });
+                        !is_lock
+                            && o.answer != Answer::NotApplied
+                            && !is_over(o)
+                            && !precedes(read, o)
                     })
                 };
                 is_early && !another()
@@ -113,12 +135,12 @@ pub fn check_not_late(operations: &[Operation], late_max: Duration) -> Result<()
     for operations in expiring_by_key(operations).into_values() {
         let ends = operations.iter().filter(|o| matches!(o.answer, Answer::Put { .. })).filter_map(
             |write| {
-                let Call::PutWithTtl { value, ttl_ms } = write.call else { return None };
+                let Call::PutWithTtl { value, ttl_ms, .. } = write.call else { return None };
                 Some((value, write.returned? + Duration::from_millis(ttl_ms) + late_max))
             },
         );
         let ends: BTreeMap<ValueNumber, Moment> = ends.collect();
-        let late = |read: &&&Operation| {
+        let late = |read: &&Operation| {
             let Answer::Value { value, .. } = read.answer else { return false };
             ends.get(&value).is_some_and(|end| read.invoked > *end)
         };
@@ -137,7 +159,12 @@ mod tests {
     const MS: u64 = 1_000_000;
 
     fn put(value: u64, answer: Answer, from: u64, to: u64) -> Operation {
-        op(Call::PutWithTtl { value: ValueNumber(value), ttl_ms: 5_000 }, answer, from, to)
+        op(
+            Call::PutWithTtl { value: ValueNumber(value), ttl_ms: 5_000, is_lock: false },
+            answer,
+            from,
+            to,
+        )
     }
 
     fn acknowledged(value: u64, version: u64, from: u64, to: u64) -> Operation {
@@ -169,6 +196,20 @@ mod tests {
             ]),
             "another value"
         );
+    }
+
+    #[test]
+    fn lock_has_one_holder_until_its_deadline() {
+        let lock = |value, answer, at| {
+            let call = Call::PutWithTtl { value: ValueNumber(value), ttl_ms: 5_000, is_lock: true };
+            op(call, answer, at * MS, (at + 1) * MS)
+        };
+        let taken = |value, at| lock(value, Answer::Put { version: value, created: true }, at);
+        let refused = |at| lock(9, Answer::GuardFailed { present: Some(1) }, at);
+        assert!(check_not_early(&[taken(1, 0), refused(10), taken(2, 5_000)]).is_ok());
+        assert!(check_not_early(&[taken(1, 0), taken(2, 10)]).is_err());
+        assert!(check_never_back(&[taken(1, 0), taken(2, 5_000), refused(6_000)]).is_err());
+        assert!(check_not_late(&[taken(1, 0), refused(9_000)], Duration::from_secs(2)).is_err());
     }
 
     #[test]

@@ -48,6 +48,10 @@ pub fn planted(fault: PlantedFault) -> (Family, &'static str) {
     use PlantedFault::*;
     match fault {
         AcknowledgeBeforeSync => (Family::PowerCuts, durability::PROPERTY),
+        SyncReportedOutOfOrder | FailedSyncMissed => (Family::PowerCuts, "recovery"),
+        NoEffectNotConfirmed | NoEffectIgnoresUnapplied => {
+            (Family::Reads, linearizability::PROPERTY)
+        }
         ApplyTwiceAfterRestart | TornCheckpoint => (Family::PowerCuts, replica_agreement::PROPERTY),
         PurgeBeforeCheckpoint => (Family::PowerCuts, "recovery"),
         VoteNotPersisted => (Family::Elections, one_leader::PROPERTY),

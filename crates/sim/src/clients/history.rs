@@ -45,6 +45,8 @@ pub enum Call {
     PutWithTtl {
         value: ValueNumber,
         ttl_ms: u64,
+        /// Whether it needs an absent key.
+        is_lock: bool,
     },
     /// Adds 1. Requests with the same id take effect once.
     Increment {

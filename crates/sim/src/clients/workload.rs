@@ -158,13 +158,15 @@ impl Workload {
     /// A read of a key with a TTL, or a write, usually with a short TTL.
     fn choose_expiring(&mut self, rng: &mut Rng) -> (KeyNumber, Call) {
         let key = KeyNumber(EXPIRING.start + rng.below(EXPIRING.len() as u64) as u32);
-        if rng.chance(3, 4) {
+        // Half of the keys are locks, which clients mostly try to take.
+        let is_lock = key.0.is_multiple_of(2);
+        if rng.chance(if is_lock { 1 } else { 3 }, 4) {
             return (key, Call::Get);
         }
         let ttl_ms = rng
             .between(50, TTL_MAX.as_millis() as u64)
             .min(rng.between(50, TTL_MAX.as_millis() as u64));
-        (key, Call::PutWithTtl { value: self.draw_value(rng), ttl_ms })
+        (key, Call::PutWithTtl { value: self.draw_value(rng), ttl_ms, is_lock })
     }
 
     /// A new increment, or one that is repeated, whether or not it has an answer.
@@ -204,11 +206,11 @@ impl Workload {
             Call::Put { value, guard } => {
                 Mutation { condition: condition(guard), ..Mutation::put(key, self.bytes(value)) }
             }
-            Call::PutWithTtl { value, ttl_ms } => Mutation::put_with_ttl(
-                key,
-                self.bytes(value),
-                Ttl::For(Duration::from_millis(ttl_ms)),
-            ),
+            Call::PutWithTtl { value, ttl_ms, is_lock } => {
+                let ttl = Ttl::For(Duration::from_millis(ttl_ms));
+                let condition = condition(if is_lock { Guard::Absent } else { Guard::Always });
+                Mutation { condition, ..Mutation::put_with_ttl(key, self.bytes(value), ttl) }
+            }
             Call::Delete { guard } => {
                 Mutation { condition: condition(guard), ..Mutation::new(key, Change::Delete) }
             }
@@ -267,7 +269,7 @@ impl Workload {
                 Answer::Incremented { value: *value, version: version.0 }
             }
             (
-                Call::Put { .. } | Call::Delete { .. },
+                Call::Put { .. } | Call::Delete { .. } | Call::PutWithTtl { is_lock: true, .. },
                 Reply::Written(MutationResult::ConditionFailed { present }),
             ) => Answer::GuardFailed { present: present.map(|v| v.0) },
             (Call::Get, Reply::Failed(_)) => Answer::NotApplied,

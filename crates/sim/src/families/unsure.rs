@@ -162,7 +162,9 @@ impl World {
         // Only a write of several sectors can be torn.
         self.run_until_true(2 * NOTICE_TIME, |world| {
             (0..world.hosts.len()).filter(|host| *host != down).any(|host| {
-                world.hosts[host].running().is_some_and(|running| running.log_busy_bytes > 1 << 10)
+                world.hosts[host]
+                    .running()
+                    .is_some_and(|running| running.log_threads.busy_bytes > 1 << 10)
             })
         });
         for host in 0..self.hosts.len() {

@@ -94,6 +94,10 @@ impl World {
         let stats = *running.node.stats();
         let was = std::mem::replace(&mut running.elections_won, stats.elections_won);
         let scrubs_were = std::mem::replace(&mut running.scrubs_whole, stats.scrubs_whole);
+        let unlogged = stats.writes_without_effect;
+        if std::mem::replace(&mut running.writes_without_effect, unlogged) < unlogged {
+            self.coverage.capability(Capability::NoEffect, self.now);
+        }
         self.trace.note(self.now, "turn", &[number as u64, count as u64], || {
             format!("n{}: {count} events", number + 1)
         });
@@ -286,11 +290,11 @@ impl World {
         self.fail("stop", format!("n{} stopped: {reason}", number + 1));
     }
 
-    /// The log failed. The simulation injects only failures of directory syncs.
+    /// The log failed. Here, the simulation injects only failures of directory syncs.
     pub(crate) fn log_failed(&mut self, number: HostNumber, error: &LogError) {
         match error {
             LogError::Disk(DiskError::Io { attempted: "sync directory", .. }) => {
-                self.die_before_sync_dir(number)
+                self.die_before_power_loss(number)
             }
             error => self.stopped(number, &format!("the log failed: {error}")),
         }

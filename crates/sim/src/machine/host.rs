@@ -4,6 +4,7 @@
 use crate::calls::Services;
 use crate::clients::history::Moment;
 use crate::machine::clock::Clock;
+use crate::machine::log_threads::LogThreads;
 use crate::machine::sickness::Sickness;
 use bytes::Bytes;
 use flotilla_control::ControlState;
@@ -96,10 +97,7 @@ pub struct Running {
     pub timer_scheduled: Moment,
     pub log: RaftLog<SimulatedDisk>,
     pub log_queue: VecDeque<LogJob>,
-    /// The last job that is written but not synced, and whether it needs a sync.
-    pub log_busy: Option<(u64, bool)>,
-    /// The bytes of entries in the largest batch of that write.
-    pub log_busy_bytes: usize,
+    pub log_threads: LogThreads,
     pub worker: StoreWorker<RecentStore<SimulatedStore>>,
     pub store_queue: VecDeque<StoreJob>,
     /// The job of the apply thread.
@@ -113,6 +111,7 @@ pub struct Running {
     /// The statistics after the last turn.
     pub elections_won: u64,
     pub scrubs_whole: u64,
+    pub writes_without_effect: u64,
 }
 
 impl Host {

@@ -17,7 +17,7 @@ use flotilla_protocol::terms::PackedTerms;
 use flotilla_state_machine::ApplyError;
 use flotilla_storage::disk::SimulatedDisk;
 use flotilla_storage::log::{AppliedIndexes, ClosedLog, LogBatch, LogError, RaftLog, Recovered};
-use flotilla_storage::store::{RecentStore, SimulatedStore, StoreError, layout};
+use flotilla_storage::store::{RecentStore, SimulatedStore, StateStore, StoreError, layout};
 use flotilla_types::{ClusterId, NodeId, ReplicaKey};
 use std::time::Duration;
 
@@ -205,10 +205,16 @@ impl World {
         let rng = self.rng.machines.fork();
         let log_at_start = Some(LogAtStart::of(&log));
         let config = NodeConfig { log_at_start, ..self.scenario.node_config_of(number) };
-        let node = match Node::start(config, identity, recovered, stored, rng, now) {
+        let mut node = match Node::start(config, identity, recovered, stored, rng, now) {
             Ok(node) => node,
             Err(error) => return self.cannot_start(number, &error.to_string()),
         };
+        let store = self.hosts[number].store.clone();
+        // Some processes find their disk too slow for such reads.
+        let is_fast = !(number as u64 + self.hosts[number].incarnation).is_multiple_of(4);
+        node.set_quick_read(Box::new(move |row| {
+            if is_fast { store.get(row).ok() } else { store.get_cached(row) }
+        }));
         let running = Running {
             node,
             id,
@@ -218,8 +224,7 @@ impl World {
             timer_scheduled: Moment(0),
             log,
             log_queue: Default::default(),
-            log_busy: None,
-            log_busy_bytes: 0,
+            log_threads: Default::default(),
             worker,
             store_queue: Default::default(),
             store_busy: None,
@@ -228,6 +233,7 @@ impl World {
             removed: Default::default(),
             elections_won: 0,
             scrubs_whole: 0,
+            writes_without_effect: 0,
         };
         self.hosts[number].process = Some(Process::Running(Box::new(running)));
         self.start_services(number);

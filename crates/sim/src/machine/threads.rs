@@ -1,24 +1,22 @@
-//! The log thread, the apply thread and the reads of a simulated node. Each job takes simulated
-//! time, and its result returns as an event.
+//! The apply thread and the reads of a simulated node. Each job takes simulated time, and its
+//! result returns as an event.
 
 use crate::checkers::Violation;
 use crate::coverage::Capability;
 use crate::machine::network::HostNumber;
-use crate::scenario::Scenario;
 use crate::verdict;
 use crate::world::{SimEvent, World};
 use bytes::Bytes;
 use flotilla_node::store_worker::ReadAttempt;
-use flotilla_node::turn::effect::{LogRead, RangeJob};
+use flotilla_node::turn::effect::RangeJob;
 use flotilla_node::{Event, ReadJob, ReplyTo, StoreEvent, StoreJob, run_range, run_read};
 use flotilla_protocol::message::PeerMessage;
 use flotilla_protocol::request::Reply;
 use flotilla_protocol::transaction::ShardReply;
 use flotilla_state_machine::{Lookahead, Prefetcher, ReplicaState};
-use flotilla_storage::log::{LocatedEntries, LogRecord};
 use flotilla_storage::store::simulated::InjectedFault;
 use flotilla_storage::store::{StateStore, StoreError, layout};
-use flotilla_types::{EntryKind, PlantedFault, ReplicaKey, Rng};
+use flotilla_types::{PlantedFault, ReplicaKey, Rng};
 use std::time::Duration;
 
 /// The prefetcher sees this many waiting jobs.
@@ -44,141 +42,7 @@ impl<S: StateStore> Prefetcher for RandomPrefetcher<S> {
     }
 }
 
-fn entry_bytes(record: &LogRecord) -> usize {
-    match record {
-        LogRecord::Entries { entries, .. } => entries.iter().map(|entry| entry.data.len()).sum(),
-        _ => 0,
-    }
-}
-
 impl World {
-    /// A slow disk must not make the log queue grow without limit. Three large appends or a
-    /// leader's entry may exceed it.
-    pub(crate) fn check_log_queue(&mut self, number: HostNumber) {
-        let Scenario { node, workload, tellers, .. } = &self.scenario;
-        let entry_bytes_max = workload.clients as usize * (workload.value_bytes_max + 1_000)
-            + *tellers as usize * 8_000;
-        // A restore writes whole blocks, and a migration whole pages.
-        let entry_bytes_max =
-            entry_bytes_max + if self.scenario.family.has_feeds() { 256 << 10 } else { 0 };
-        let item_bytes = entry_bytes_max.max(node.group.message_bytes_max as usize);
-        let limit = node.memory.unsynced_bytes + 3 * item_bytes;
-        let Some(running) = self.hosts[number].running() else { return };
-        let queued: usize =
-            running.log_queue.iter().flat_map(|job| &job.batch.records).map(entry_bytes).sum();
-        if queued > limit {
-            self.fail(
-                "log queue",
-                format!(
-                    "n{} has {queued} bytes queued for the log, the limit is {limit}",
-                    number + 1
-                ),
-            );
-        }
-    }
-
-    /// Writes all waiting batches together. [`World::log_done`] syncs them.
-    pub(crate) fn begin_log_job(&mut self, number: HostNumber) {
-        let now = self.now;
-        let host = &mut self.hosts[number];
-        let incarnation = host.incarnation;
-        let slow = host.slow_disk;
-        let sickness = host.sickness.at(now);
-        let Some(running) = host.running() else { return };
-        if running.log_busy.is_some() || running.log_queue.is_empty() {
-            return;
-        }
-        let mut busy = (0, false);
-        let mut failed = None;
-        let mut seen = Vec::new();
-        let mut written = Vec::new();
-        while let Some(job) = running.log_queue.pop_front() {
-            if self.move_kill.is_some() {
-                written.extend(job.batch.records.iter().cloned());
-            }
-            for record in &job.batch.records {
-                match record {
-                    LogRecord::Purge { .. } => seen.push(Capability::Purge),
-                    LogRecord::Entries { entries, .. }
-                        if entries.iter().any(|e| e.kind == EntryKind::Membership) =>
-                    {
-                        seen.push(Capability::Membership)
-                    }
-                    _ => {}
-                }
-            }
-            if let Err(error) = job.append_to(&mut running.log) {
-                failed = Some(error);
-                break;
-            }
-            for LogRead { replica, range } in job.reads {
-                // Meanwhile the log may purge the entries, and reuse their segment.
-                let wait = Duration::from_micros(self.rng.machines.below(10_000)) + sickness.reads;
-                let located = Box::new(running.log.locate(replica, range));
-                self.queue
-                    .push(now + wait, SimEvent::LogRead(number, incarnation, replica, located));
-            }
-            let bytes = job.batch.records.iter().map(entry_bytes).sum();
-            running.log_busy_bytes = running.log_busy_bytes.max(bytes);
-            busy = (job.number, busy.1 | job.must_sync);
-        }
-        running.log_busy = Some(busy);
-        for capability in seen {
-            self.coverage.capability(capability, now);
-        }
-        for record in &written {
-            self.watch_record(record);
-        }
-        if let Some(error) = failed {
-            return self.log_failed(number, &error);
-        }
-        let mut latency = if busy.1 {
-            Self::draw(&mut self.rng.machines, self.scenario.disk) + sickness.syncs
-        } else {
-            Duration::from_micros(5)
-        };
-        if slow.0 > now {
-            latency = (latency * slow.1 as u32).min(slow.0.since(now) + latency);
-        }
-        self.schedule(latency, SimEvent::LogDone(number, incarnation));
-    }
-
-    pub(crate) fn log_done(&mut self, number: HostNumber) {
-        let host = &mut self.hosts[number];
-        let incarnation = host.incarnation;
-        if host.paused_until > self.now {
-            return self.queue.push(host.paused_until, SimEvent::LogDone(number, incarnation));
-        }
-        let Some(running) = host.running() else { return };
-        let Some((job, must_sync)) = running.log_busy.take() else { return };
-        running.log_busy_bytes = 0;
-        // With the planted bug, a node acknowledges most writes before a later sync makes them
-        // durable.
-        let skips_sync = self.scenario.plant == Some(PlantedFault::AcknowledgeBeforeSync)
-            && self.rng.machines.chance(3, 4);
-        let mut result = if must_sync && !skips_sync { running.log.sync() } else { Ok(()) };
-        if running.log_queue.is_empty() && result.is_ok() {
-            result = running.log.seal();
-        }
-        if let Err(error) = result {
-            return self.log_failed(number, &error);
-        }
-        let end = running.log.synced_end();
-        self.deliver(number, Event::LogSynced { job, end });
-        self.begin_log_job(number);
-    }
-
-    pub(crate) fn read_log(
-        &mut self,
-        number: HostNumber,
-        replica: ReplicaKey,
-        located: &LocatedEntries,
-    ) {
-        let entries = located.read(&self.hosts[number].disk).map_err(|error| error.to_string());
-        self.coverage.capability(Capability::LogRead, self.now);
-        self.deliver(number, Event::LogRead { replica, entries });
-    }
-
     pub(crate) fn begin_store_job(&mut self, number: HostNumber) {
         let now = self.now;
         let host = &mut self.hosts[number];

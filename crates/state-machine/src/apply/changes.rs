@@ -4,14 +4,18 @@
 //! A write of a string and its amendments in the same transaction form a *chain*. Only its first
 //! state is recorded whole. The others are patches, and become values only when a reader needs
 //! them. A chain stays within one run, because histories drop their runs one by one.
+//!
+//! An edit of a large value is recorded as its chunks, which it shares with the other states of the
+//! key. Each state counts with its whole length, because it may be the last one to have them.
 
 use super::write::Write;
 use crate::format::entry::ENTRY_BYTES_MAX;
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use flotilla_protocol::watch::{ChangeKind, KeyChange, Position};
-use flotilla_types::{Key, Patch, Space, Stored, Tag, Timestamp, ValueType, Version};
+use flotilla_types::{Chunks, Key, Patch, Space, Stored, Tag, Timestamp, ValueType, Version};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 /// A longer run ends after its current change, or after its open chains.
 const RUN_BYTES: usize = 32 << 10;
@@ -27,7 +31,7 @@ const KINDS: [ChangeKind; 6] = [
     ChangeKind::Evict,
 ];
 
-const FORMS: [Form; 3] = [Form::Whole, Form::InterimPatch, Form::LastPatch];
+const FORMS: [Form; 4] = [Form::Whole, Form::InterimPatch, Form::LastPatch, Form::Chunks];
 /// The first byte of a change has its kind, and its form in the high half.
 const FORM_SHIFT: u8 = 4;
 
@@ -37,6 +41,8 @@ enum Form {
     Whole,
     InterimPatch,
     LastPatch,
+    /// The field has a position among the values of the run.
+    Chunks,
 }
 
 /// The place of a write in a chain. By default, it is in none.
@@ -60,6 +66,7 @@ struct Chain {
 pub struct ChangeRun {
     pub last: Position,
     bytes: Bytes,
+    values: Box<[Arc<Chunks>]>,
 }
 
 /// A change inside a run.
@@ -79,6 +86,7 @@ pub struct RecordedChange<'a> {
 pub(crate) struct Recorder {
     runs: Vec<ChangeRun>,
     open: Vec<u8>,
+    open_values: Vec<Arc<Chunks>>,
     last: Position,
     /// Those that have a further state.
     chains: BTreeMap<Key, Chain>,
@@ -111,7 +119,7 @@ impl Recorder {
             form: Form::Whole,
             value: &[],
         };
-        let Some(Stored { head, value }) = &write.after else {
+        let Some(Stored { head, value, chunks }) = &write.after else {
             let kind = if expired.is_some() { ChangeKind::Expire } else { write.kind };
             return self.push(&removal(position, kind, write.version));
         };
@@ -123,6 +131,13 @@ impl Recorder {
         } else {
             write.kind
         };
+        let number = (self.open_values.len() as u32).to_le_bytes();
+        if let Some(chunks) = chunks.as_ref()
+            && self.space > 0
+            && !self.has_gap
+        {
+            self.open_values.push(Arc::clone(chunks));
+        }
         self.push(&RecordedChange {
             position,
             space,
@@ -131,13 +146,13 @@ impl Recorder {
             version: head.version,
             tag: head.tag,
             deadline: head.deadline,
-            form: Form::Whole,
-            value,
+            form: if chunks.is_some() { Form::Chunks } else { Form::Whole },
+            value: if chunks.is_some() { &number } else { value },
         });
     }
 
     pub(super) fn note_link(&mut self, write: &Write, link: &Link, position: Position) {
-        let Stored { head, value } = write.after.as_ref().expect("a chain has no removal");
+        let Stored { head, value, .. } = write.after.as_ref().expect("a chain has no removal");
         let Some(patch) = &link.patch else {
             self.chains.insert(write.key.clone(), Chain { whole: 0, last_patch: None });
             self.note_write(write, position);
@@ -187,19 +202,22 @@ impl Recorder {
             self.open.put_slice(bytes);
         }
         self.last = change.position;
-        if self.open.len() >= RUN_BYTES && self.chains.is_empty() {
+        if (self.open.len() >= RUN_BYTES || !self.open_values.is_empty()) && self.chains.is_empty()
+        {
             self.end_run();
         }
     }
 
     fn end_run(&mut self) {
-        self.space = self.space.saturating_sub(self.open.len());
         let bytes = if self.open.len() > 2 * RUN_BYTES {
             std::mem::take(&mut self.open).into_boxed_slice().into()
         } else {
             Bytes::copy_from_slice(&self.open)
         };
-        self.runs.push(ChangeRun { last: self.last, bytes });
+        let values = std::mem::take(&mut self.open_values).into();
+        let run = ChangeRun { last: self.last, bytes, values };
+        self.space = self.space.saturating_sub(run.bytes());
+        self.runs.push(run);
         self.open.clear();
     }
 
@@ -225,7 +243,7 @@ impl RecordedChange<'_> {
 
 impl ChangeRun {
     pub fn bytes(&self) -> usize {
-        self.bytes.len()
+        self.bytes.len() + self.values.iter().map(|value| value.value_bytes()).sum::<usize>()
     }
 
     pub fn changes(&self) -> impl Iterator<Item = RecordedChange<'_>> {
@@ -253,6 +271,9 @@ impl ChangeRun {
         let key = Key::in_space(change.space, change.key.to_vec()).expect("it was a key before");
         let value = match change.value {
             _ if keys_only => Bytes::new(),
+            mut field if change.form == Form::Chunks => {
+                self.values[field.get_u32_le() as usize].join()
+            }
             field if change.form != Form::Whole => self.rebuild(field),
             value if 2 * value.len() > self.bytes.len() => self.bytes.slice_ref(value),
             value => Bytes::copy_from_slice(value),

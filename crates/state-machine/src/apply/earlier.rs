@@ -37,6 +37,8 @@ pub(crate) struct Rules {
     pub(crate) has_limit_factor: bool,
     /// The digest covers only the key and the checksum of a page.
     pub(crate) digests_page_checksums: bool,
+    /// An edit of a large value writes only the chunks that it changes.
+    pub(crate) keeps_chunks: bool,
 }
 
 impl Rules {
@@ -48,6 +50,7 @@ impl Rules {
             keeps_partial_results: format >= 3,
             has_limit_factor: format >= 4,
             digests_page_checksums: format >= 5,
+            keeps_chunks: format >= 6,
         })
     }
 }
@@ -102,6 +105,7 @@ impl<S: StateStore> EntryApplier<'_, S> {
     ) -> Result<(), EntryError> {
         let stop = |source| EntryError::Stop(StopReason::UnknownEntry { index, source });
         let mut mutations = Mutations::decode(content(data)).map_err(stop)?;
+        self.writer.keeps_chunks = false;
         self.loaded.advance_clock(mutations.clock());
         self.sweep_records();
         while let Some(item) = mutations.next_item().map_err(stop)? {

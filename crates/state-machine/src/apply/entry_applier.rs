@@ -99,6 +99,7 @@ impl<S: StateStore> EntryApplier<'_, S> {
         self.loaded.removals.set_limit_factor(mutations.limit_factor());
         let rules = mutations.rules();
         self.writer.digests_page_checksums = rules.digests_page_checksums;
+        self.writer.keeps_chunks = rules.keeps_chunks;
         self.sweep_records();
         if rules.notes_removals {
             self.loaded.removals.enable(self.loaded.state.version);

@@ -43,7 +43,7 @@ impl<S: StateStore> EntryApplier<'_, S> {
         self.write(Write {
             key,
             before,
-            after: Some(Stored { head, value }),
+            after: Some(Stored::new(head, value)),
             version,
             has_expired: false,
             kind: ChangeKind::Update,

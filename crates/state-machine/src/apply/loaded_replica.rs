@@ -2,6 +2,7 @@
 
 use super::expiry::ExpirySweep;
 use super::idempotency::IdempotencyTable;
+use super::large_values::KnownChunks;
 use super::removals::Removals;
 use super::{StateMachineFaults, StopReason};
 use crate::format::rows::RowWriter;
@@ -35,6 +36,7 @@ pub(crate) struct LoadedReplica {
     pub(crate) expiry: ExpirySweep,
     pub(crate) creations: Creations,
     pub(crate) new_rows: NewRows,
+    pub(super) known_chunks: KnownChunks,
     /// That of the last entry with mutations. It is not stored, because each such entry names it.
     pub(crate) limit_factor: LimitFactor,
     /// The term of the last mark for watches.
@@ -70,6 +72,7 @@ impl LoadedReplica {
         let RowPrefix { under, generation } = state.row_prefix(replica);
         LoadedReplica {
             new_rows: NewRows::default(),
+            known_chunks: KnownChunks::default(),
             limit_factor: LimitFactor::ONE,
             prefix: layout::data_prefix(under, generation),
             creations: Creations::new(state.applied.0),

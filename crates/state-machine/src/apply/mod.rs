@@ -24,6 +24,7 @@ pub(super) mod idempotency;
 mod index_gap;
 mod indexes;
 mod job;
+mod large_values;
 mod loaded_replica;
 pub(super) mod lookahead;
 mod migration;

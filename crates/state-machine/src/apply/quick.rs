@@ -3,16 +3,23 @@
 use super::{Applier, GroupApply};
 use crate::format::entry::{Item, Mutations};
 use crate::format::rows::decode_head;
+use crate::read::chunk_rows::chunk_row_key;
+use crate::read::key::decode_stored;
 use crate::transaction::direct::needs_draft;
-use flotilla_protocol::transaction::ShardWrite;
+use flotilla_protocol::transaction::{ShardRead, ShardWrite};
 use flotilla_storage::store::StateStore;
 use flotilla_storage::store::layout::{GENERATION_PREFIX_BYTES, RowPrefix};
-use flotilla_types::{Entry, EntryKind, GroupId, Key};
+use flotilla_types::{
+    CHUNK_BYTES, Chunks, Entry, EntryKind, GroupId, Key, Operation, ReplicaKey, Stored,
+};
 
 /// Of all entries together, and of each old value.
 const BYTES_MAX: usize = 4 << 10;
 /// More writes share the cost of the hand-off, and show that the loop has other work.
 const WRITES_MAX: usize = 2;
+const READS_MAX: usize = 16;
+/// Of all rows of a read: a little more than one chunk.
+const READ_BYTES_MAX: usize = CHUNK_BYTES + BYTES_MAX;
 
 impl<S: StateStore> Applier<S> {
     /// Whether the entries are few plain writes, and all rows that they read are in memory.
@@ -29,6 +36,41 @@ impl<S: StateStore> Applier<S> {
         // A write may wait for a checkpoint.
         let may_wait = self.store.is_persist_due();
         bytes <= BYTES_MAX && !may_wait && runs.iter().all(is_quick)
+    }
+
+    /// Whether it reads few rows, and they are in memory.
+    pub fn is_quick_read(&self, replica: ReplicaKey, read: &ShardRead) -> bool {
+        let (ShardRead::Part { part, .. }, Some(loaded)) = (read, self.running(replica)) else {
+            return false;
+        };
+        let rows = loaded.state.row_prefix(replica);
+        let transaction = &part.transaction;
+        if !transaction.checks.is_empty() || transaction.operations().count() > READS_MAX {
+            return false;
+        }
+        let bytes = transaction.operations().map(|operation| self.cached_bytes(operation, rows));
+        bytes.sum::<Option<usize>>().is_some_and(|bytes| bytes <= READ_BYTES_MAX)
+    }
+
+    /// The bytes of the rows that a read verifies. `None` unless they are all in memory.
+    fn cached_bytes(&self, read: &Operation, rows: RowPrefix) -> Option<usize> {
+        let key = read.key();
+        let row_key = rows.key_row(key.space(), key.as_bytes());
+        let Some(row) = self.store.get_cached(&row_key)? else { return Some(0) };
+        let row_bytes = row.len();
+        if !read.is_get() {
+            return Some(row_bytes);
+        }
+        let Stored { head, .. } = decode_stored(&row_key, row).ok()?;
+        match read {
+            _ if head.chunks == 0 => Some(row_bytes),
+            Operation::Range(range) => {
+                let chunks = Chunks::spanned_by(range.within(head.value_bytes as usize));
+                let cached = |(number, _)| self.store.get_cached(&chunk_row_key(rows, key, number));
+                chunks.map(|chunk| Some(cached(chunk)??.len())).sum()
+            }
+            _ => None,
+        }
     }
 
     fn is_quick_entry(&self, entry: &Entry, rows: RowPrefix, writes: &mut usize) -> bool {

@@ -115,7 +115,7 @@ impl RowReader {
         if !needs_checksum && let Some(Some(mut row)) = store.get_recent(row_key) {
             row.advance(CHECKSUM_BYTES.min(row.len()));
             let (head, value) = parse_head(&row_key[GENERATION_PREFIX_BYTES..], row)?;
-            return Ok(Some(Stored { head, value }));
+            return Ok(Some(Stored::new(head, value)));
         }
         let row = match (store.get_cached(row_key), &mut self.prefetcher) {
             (Some(row), _) => row,
@@ -127,7 +127,7 @@ impl RowReader {
         };
         let Some(row) = row else { return Ok(None) };
         let (head, value) = decode_head(&row_key[GENERATION_PREFIX_BYTES..], row)?;
-        Ok(Some(Stored { head, value }))
+        Ok(Some(Stored::new(head, value)))
     }
 }
 
@@ -138,10 +138,11 @@ fn plain_string(value_bytes: u32) -> Stored {
         tag: Tag::STRING,
         value_bytes,
         chunks: 0,
+        chunk_ages: 0,
         deadline: None,
         fields: FieldTimes::NONE,
     };
-    Stored { head, value: Bytes::new() }
+    Stored::new(head, Bytes::new())
 }
 
 impl<S: StateStore> Applier<S> {

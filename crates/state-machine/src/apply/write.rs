@@ -7,10 +7,8 @@ use super::changes::Link;
 use super::entry_applier::EntryApplier;
 use super::row_reader::RowFate;
 use super::{EntryError, LoadedReplica, StopReason};
-use crate::read::key::read_chunks;
 use crate::transaction::draft::rewritten_bytes;
 use flotilla_protocol::watch::{ChangeKind, KeyChange, Position};
-use flotilla_storage::store::layout::{self, RowPrefix};
 use flotilla_storage::store::{StateStore, StoreError};
 use flotilla_types::{
     Change, Key, KeyHead, KeyUpdate, Mutation, MutationResult, Pages, Purpose, Stored, Timestamp,
@@ -153,7 +151,7 @@ impl<S: StateStore> EntryApplier<'_, S> {
         let KeyChange { kind, key, version, tag, deadline, value } = change;
         let before = self.find(&key)?.map(|stored| stored.head);
         let head = KeyHead::of_value(version, tag, &value, deadline);
-        let after = if kind.removes() { None } else { Some(Stored { head, value }) };
+        let after = if kind.removes() { None } else { Some(Stored::new(head, value)) };
         self.write_rows(key, before, after)
     }
 
@@ -163,14 +161,15 @@ impl<S: StateStore> EntryApplier<'_, S> {
         before: Option<KeyHead>,
         after: Option<Stored>,
     ) -> Result<(), EntryError> {
-        let LoadedReplica { state, prefix, creations, new_rows, .. } = self.loaded;
+        let LoadedReplica { state, prefix, creations, new_rows, known_chunks, .. } = self.loaded;
         state.hash = match (&after, before) {
-            (Some(Stored { head, value }), _) => {
-                self.writer.put_key(prefix, &key, *head, value, before, state.hash)
-            }
+            (Some(stored), _) => self.writer.put_key(prefix, &key, stored, before, state.hash),
             (None, Some(head)) => self.writer.delete_key(prefix, &key, head, state.hash),
             (None, None) => return Ok(()),
         };
+        if before.is_some_and(|head| head.chunks > 0) {
+            known_chunks.note_write(&key, after.as_ref());
+        }
         let was_absent = before.is_none_or(|head| head.is_expired(state.clock));
         if was_absent && after.is_some() && state.ownership.owns(&key) {
             creations.note(&key, state.applied.0.next());
@@ -178,7 +177,7 @@ impl<S: StateStore> EntryApplier<'_, S> {
         if before.is_none()
             && let Some(created) = &after
         {
-            new_rows.note(&key, created.value.len());
+            new_rows.note(&key, created.head.value_bytes as usize);
         }
         if !state.indexes.is_empty() {
             self.note_indexed_write(&key, before, after.as_ref());
@@ -186,6 +185,10 @@ impl<S: StateStore> EntryApplier<'_, S> {
         let head = after.as_ref().map(|stored| stored.head);
         self.index_deadline(&key, before, head);
         self.count_write(&key, before, head)?;
+        if let Some(Stored { head, chunks: Some(chunks), .. }) = &after {
+            let kept = chunks.0.iter().filter(|chunk| chunk.version != head.version);
+            *self.written_bytes -= kept.map(|chunk| chunk.bytes.len() as u64).sum::<u64>();
+        }
         self.tally_write(&key, before, after.as_ref())?;
         self.overlay.set(key, after);
         Ok(())
@@ -221,36 +224,5 @@ impl<S: StateStore> EntryApplier<'_, S> {
             return Ok(overlaid.clone());
         }
         self.reader.read_key(self.store, &self.loaded.prefix, key, fate)
-    }
-
-    /// Loads the old value if the mutation builds on it, or may orphan its pages.
-    pub(crate) fn load_for(
-        &self,
-        mutation: &Mutation,
-        old: Option<&mut Stored>,
-        clock: Timestamp,
-    ) -> Result<(), StoreError> {
-        let Some(old) = old.filter(|old| old.head.chunks > 0) else { return Ok(()) };
-        // Only a store builds on an expired value.
-        let is_ignored = mutation.rewrites_value() && old.head.is_expired(clock);
-        if old.head.tag.has_pages || (mutation.needs_old_value() && !is_ignored) {
-            self.load(&mutation.key, old)?;
-        }
-        Ok(())
-    }
-
-    /// Reads the chunks of a value, unless it is complete.
-    pub(crate) fn load(&self, key: &Key, stored: &mut Stored) -> Result<(), StoreError> {
-        if stored.value.len() != stored.head.value_bytes as usize {
-            let (under, generation) =
-                layout::parse_generation(&self.loaded.prefix).expect("the prefix of a generation");
-            stored.value = read_chunks(
-                &self.store.view()?,
-                RowPrefix { under, generation },
-                key,
-                stored.head,
-            )?;
-        }
-        Ok(())
     }
 }

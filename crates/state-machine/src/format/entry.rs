@@ -9,7 +9,7 @@ use bytes::{Bytes, BytesMut};
 use flotilla_protocol::put_batch::Puts;
 use flotilla_protocol::transaction::ShardWrite;
 use flotilla_types::wire::{DecodeError, Reader, Write};
-use flotilla_types::{LimitFactor, Mutation, Timestamp, WriteTicket};
+use flotilla_types::{Feature, LimitFactor, Mutation, Timestamp, WriteTicket};
 
 /// The most mutations in one entry.
 pub const ENTRY_KEYS_MAX: usize = 1000;
@@ -19,7 +19,9 @@ pub const ENTRY_BYTES_MAX: usize = 16 << 20;
 /// The buffer of a longer entry is not kept for the next one.
 const REUSED_BYTES_MAX: usize = 256 << 10;
 /// [`Rules::of`] knows the earlier ones.
-pub(crate) const FORMAT: u8 = 5;
+pub(crate) const FORMAT: u8 = 6;
+/// That of the previous release.
+const FORMAT_BEFORE_PARTS: u8 = 5;
 /// The format and the clock. The [`LimitFactor`] follows.
 pub(crate) const HEADER_BYTES: usize = 9;
 /// Begins a step. No mutation begins with it.
@@ -47,6 +49,7 @@ pub struct MutationBatch {
     rewrite_limit: Option<u32>,
     limit_factor: LimitFactor,
     next_ticket: Option<WriteTicket>,
+    is_of_previous_release: bool,
 }
 
 /// Decodes the mutations of one entry.
@@ -102,6 +105,11 @@ impl MutationBatch {
         self.limit_factor = factor;
     }
 
+    /// Until the upgrade has ended, all replicas must write the rows of the previous release.
+    pub fn set_format_level(&mut self, level: u32) {
+        self.is_of_previous_release = !Feature::PartsOfValues.is_allowed_at(level);
+    }
+
     /// Applies to the next push only.
     pub fn set_ticket(&mut self, ticket: Option<WriteTicket>) {
         self.next_ticket = ticket;
@@ -145,7 +153,11 @@ impl MutationBatch {
     fn begin(&mut self, bytes: usize) {
         if self.bytes.is_empty() {
             self.bytes.reserve(HEADER_BYTES + 1 + bytes);
-            self.bytes.write_u8(FORMAT);
+            self.bytes.write_u8(if self.is_of_previous_release {
+                FORMAT_BEFORE_PARTS
+            } else {
+                FORMAT
+            });
             self.bytes.write_u64(0);
             self.bytes.write_u8(self.limit_factor.to_byte());
         }
@@ -232,8 +244,8 @@ mod tests {
     fn entries_name_their_limit_factor() {
         let wide = LimitFactor::of(flotilla_types::Slots::ALL);
         for (factor, bytes) in [
-            (wide, &b"\x05\x2a\0\0\0\0\0\0\0\x06"[..]),
-            (LimitFactor::ONE, b"\x05\x2a\0\0\0\0\0\0\0\x01"),
+            (wide, &b"\x06\x2a\0\0\0\0\0\0\0\x06"[..]),
+            (LimitFactor::ONE, b"\x06\x2a\0\0\0\0\0\0\0\x01"),
         ] {
             let mut batch = MutationBatch::default();
             batch.set_limit_factor(factor);
@@ -286,8 +298,8 @@ mod tests {
         assert_eq!(in_format(1, &batch.finish(Timestamp(42))), &data[..]);
         assert_eq!(read(Bytes::from_static(data)), Ok((Timestamp(42), expected)));
         assert_eq!(
-            read(Bytes::from_static(b"\x06\0\0\0\0\0\0\0\0")),
-            Err(DecodeError::Invalid("entry format", 6))
+            read(Bytes::from_static(b"\x07\0\0\0\0\0\0\0\0")),
+            Err(DecodeError::Invalid("entry format", 7))
         );
     }
 

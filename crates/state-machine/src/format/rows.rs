@@ -14,7 +14,7 @@ use flotilla_storage::store::layout::{
 use flotilla_storage::store::{RowBuilder, StoreError, WriteBatch};
 use flotilla_types::wire::Write;
 use flotilla_types::{
-    FieldTimes, Key, KeyHead, Purpose, ReplicaKey, Space, Tag, Timestamp, Version,
+    FieldTimes, Key, KeyHead, Purpose, ReplicaKey, Space, Stored, Tag, Timestamp, Version,
 };
 use std::borrow::Cow;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -38,6 +38,8 @@ pub(crate) struct RowWriter {
     pub(crate) changes: Recorder,
     /// Set by the format of the current entry.
     pub(crate) digests_page_checksums: bool,
+    /// Likewise.
+    pub(crate) keeps_chunks: bool,
     builder: RowBuilder,
     pub(crate) batch: WriteBatch,
 }
@@ -57,8 +59,19 @@ pub(crate) fn decode_head(relative_key: &[u8], row: Bytes) -> Result<(KeyHead, B
 /// Like [`decode_head`], for the bytes after the checksum.
 pub(crate) fn parse_head(
     relative_key: &[u8],
-    mut rest: Bytes,
+    mut body: Bytes,
 ) -> Result<(KeyHead, Bytes), StoreError> {
+    let (head, inline) = split_head(relative_key, &body)?;
+    body.advance(body.len() - inline.len());
+    Ok((head, body))
+}
+
+/// Like [`parse_head`], without owning the bytes.
+#[inline]
+pub(crate) fn split_head<'a>(
+    relative_key: &[u8],
+    mut rest: &'a [u8],
+) -> Result<(KeyHead, &'a [u8]), StoreError> {
     let wrong = |what: &str| {
         StoreError::Damaged(format!("the row \"{}\" {what}", relative_key.escape_ascii()))
     };
@@ -82,18 +95,21 @@ pub(crate) fn parse_head(
     match flags & !TAG_EXPIRING & !(u8::MAX << TYPE_SHIFT) {
         TAG_INLINE => {
             let value_bytes = rest.len() as u32;
-            let fields = FieldTimes::of(tag, &rest);
-            Ok((KeyHead { version, tag, value_bytes, chunks: 0, deadline, fields }, rest))
+            let fields = FieldTimes::of(tag, rest);
+            let head =
+                KeyHead { version, tag, value_bytes, chunks: 0, chunk_ages: 0, deadline, fields };
+            Ok((head, rest))
         }
         TAG_CHUNKED => {
-            if rest.len() != 8 {
+            if !matches!(rest.len(), 8 | 12) {
                 return Err(wrong("has no length and chunk count"));
             }
             let value_bytes = rest.get_u32_le();
             let chunks = rest.get_u32_le();
+            let chunk_ages = rest.try_get_u32_le().unwrap_or(0);
             let fields = FieldTimes::NONE;
-            let head = KeyHead { version, tag, value_bytes, chunks, deadline, fields };
-            Ok((head, Bytes::new()))
+            let head = KeyHead { version, tag, value_bytes, chunks, chunk_ages, deadline, fields };
+            Ok((head, &[]))
         }
         _ => Err(unknown()),
     }
@@ -142,11 +158,14 @@ impl RowWriter {
         value: &[&[u8]],
         hash: u64,
     ) -> u64 {
-        self.put_digested(prefix, kind, rest, value, Digested::Row, hash)
+        let (key_bytes, hash) = self.build_row(prefix, kind, rest, value, Digested::Row, hash);
+        self.builder.put(key_bytes, &mut self.batch);
+        hash
     }
 
+    /// Returns the length of its key, and the new digest.
     #[inline]
-    fn put_digested(
+    fn build_row(
         &mut self,
         prefix: &[u8; GENERATION_PREFIX_BYTES],
         kind: RowKind,
@@ -154,7 +173,7 @@ impl RowWriter {
         value: &[&[u8]],
         digested: Digested,
         hash: u64,
-    ) -> u64 {
+    ) -> (usize, u64) {
         let key_bytes = GENERATION_PREFIX_BYTES + 1 + rest.len();
         let out = self.begin_row(prefix, kind, rest);
         out.write_u32(0);
@@ -167,9 +186,7 @@ impl RowWriter {
             Digested::Row => relative.len(),
             Digested::KeyAndChecksum => 1 + rest.len() + CHECKSUM_BYTES,
         };
-        let hash = xxh3_64_with_seed(&relative[..end], hash);
-        self.builder.put(key_bytes, &mut self.batch);
-        hash
+        (key_bytes, xxh3_64_with_seed(&relative[..end], hash))
     }
 
     /// Returns the new digest.
@@ -205,13 +222,13 @@ impl RowWriter {
         &mut self,
         prefix: &[u8; GENERATION_PREFIX_BYTES],
         key: &Key,
-        head: KeyHead,
-        value: &[u8],
+        stored: &Stored,
         before: Option<KeyHead>,
         mut hash: u64,
     ) -> u64 {
+        let Stored { head, value, .. } = stored;
         let kind = RowKind::Key.in_space(key.space());
-        let mut header = [0; KEY_ROW_HEADER_BYTES + DEADLINE_BYTES + 8];
+        let mut header = [0; KEY_ROW_HEADER_BYTES + DEADLINE_BYTES + 12];
         header[0] = if head.chunks == 0 { TAG_INLINE } else { TAG_CHUNKED };
         header[0] |= head.tag.encode() << TYPE_SHIFT;
         header[1..KEY_ROW_HEADER_BYTES].copy_from_slice(&head.version.0.to_le_bytes());
@@ -228,21 +245,44 @@ impl RowWriter {
             } else {
                 Digested::Row
             };
-            let row = [&header[..end], value];
-            hash = self.put_digested(prefix, kind, &name_of(key), &row, digested, hash);
+            let row = [&header[..end], &value[..]];
+            let key_bytes;
+            (key_bytes, hash) = self.build_row(prefix, kind, &name_of(key), &row, digested, hash);
+            match before {
+                Some(_) => self.builder.put(key_bytes, &mut self.batch),
+                None => self.builder.create(key_bytes, &mut self.batch),
+            }
         } else {
             header[end..][..4].copy_from_slice(&head.value_bytes.to_le_bytes());
             header[end + 4..][..4].copy_from_slice(&head.chunks.to_le_bytes());
-            hash = self.put_row(prefix, kind, &name_of(key), &[&header[..end + 8]], hash);
-            let kind = RowKind::Chunk.in_space(key.space());
-            for (number, chunk) in value.chunks(CHUNK_BYTES).enumerate() {
-                // The version shows that a chunk belongs to its key row.
-                let version = head.version.0.to_le_bytes();
-                let rest = chunk_rest(key, number as u32);
-                hash = self.put_row(prefix, kind, &rest, &[&version, chunk], hash);
-            }
+            header[end + 8..][..4].copy_from_slice(&head.chunk_ages.to_le_bytes());
+            end += if head.chunk_ages == 0 { 8 } else { 12 };
+            hash = self.put_row(prefix, kind, &name_of(key), &[&header[..end]], hash);
+            hash = self.put_chunks(prefix, key, stored, hash);
         }
         self.delete_chunks(prefix, key, head.chunks..before.map_or(0, |before| before.chunks), hash)
+    }
+
+    /// Those with an earlier version are in the store already.
+    fn put_chunks(
+        &mut self,
+        prefix: &[u8; GENERATION_PREFIX_BYTES],
+        key: &Key,
+        Stored { head, value, chunks }: &Stored,
+        mut hash: u64,
+    ) -> u64 {
+        assert!(chunks.is_some() || head.chunk_ages == 0, "a whole value has only new chunks");
+        let edited = chunks.iter().flat_map(|chunks| chunks.0.iter().enumerate());
+        let changed = edited.filter(|(_, chunk)| chunk.version == head.version);
+        let changed = changed.map(|(number, chunk)| (number, &chunk.bytes[..]));
+        let kind = RowKind::Chunk.in_space(key.space());
+        for (number, chunk) in value.chunks(CHUNK_BYTES).enumerate().chain(changed) {
+            // The version shows that a chunk belongs to its key row.
+            let version = head.version.0.to_le_bytes();
+            let rest = chunk_rest(key, number as u32);
+            hash = self.put_row(prefix, kind, &rest, &[&version, chunk], hash);
+        }
+        hash
     }
 
     /// Returns the new digest.

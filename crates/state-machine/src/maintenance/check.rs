@@ -19,7 +19,7 @@ use flotilla_storage::store::layout::{
     self, GENERATION_PREFIX_BYTES, REPLICA_PREFIX_BYTES, RowKind, RowPrefix,
 };
 use flotilla_types::index::{IndexPart, ShardIndex};
-use flotilla_types::{GroupId, IdMap, IdSet, Key, KeyHead, ReplicaKey};
+use flotilla_types::{Chunks, GroupId, IdMap, IdSet, Key, KeyHead, ReplicaKey, Version};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_64;
@@ -65,6 +65,7 @@ struct LongValue {
     head: KeyHead,
     chunks: u32,
     bytes: u64,
+    ages: u32,
 }
 
 #[derive(Debug, Default)]
@@ -207,7 +208,9 @@ impl RowCheck {
 
 impl LongValue {
     fn is_complete(&self) -> bool {
-        self.chunks == self.head.chunks && self.bytes == u64::from(self.head.value_bytes)
+        self.chunks == self.head.chunks
+            && self.bytes == u64::from(self.head.value_bytes)
+            && self.ages == self.head.chunk_ages
     }
 }
 
@@ -255,7 +258,7 @@ impl Generation {
                     self.deadlines = self.deadlines.wrapping_add(xxh3_64(&row));
                 }
                 if head.chunks > 0 {
-                    self.long.insert(key, LongValue { head, chunks: 0, bytes: 0 });
+                    self.long.insert(key, LongValue { head, chunks: 0, bytes: 0, ages: 0 });
                 }
                 return Ok(Some(head));
             }
@@ -269,11 +272,12 @@ impl Generation {
                     .long
                     .get_mut(&key_of(key)?)
                     .ok_or_else(|| wrong("does not belong to a value"))?;
-                if u64::from_le_bytes(*version) != long.head.version.0
-                    || u32::from_be_bytes(*number) >= long.head.chunks
-                {
+                let version = Version(u64::from_le_bytes(*version));
+                if version > long.head.version || u32::from_be_bytes(*number) >= long.head.chunks {
                     return Err(wrong("belongs to another value"));
                 }
+                let age = Chunks::ages([version].into_iter(), long.head.version);
+                long.ages = long.ages.wrapping_add(age);
                 long.chunks += 1;
                 long.bytes += piece.len() as u64;
             }
@@ -315,7 +319,11 @@ impl Generation {
 
     fn compare(self, state: &mut ReplicaState) -> Result<(), String> {
         if let Some((key, long)) = self.long.iter().find(|(_, long)| !long.is_complete()) {
-            let LongValue { head, chunks, bytes } = long;
+            let LongValue { head, chunks, bytes, ages } = long;
+            if *chunks == head.chunks && *ages != head.chunk_ages {
+                let key = shown(key.as_bytes());
+                return Err(format!("a chunk of key \"{key}\" belongs to another value"));
+            }
             return Err(format!(
                 "the value of key \"{}\" has {chunks} chunks with {bytes} bytes, not {} with {}",
                 shown(key.as_bytes()),

@@ -89,6 +89,6 @@ impl Rows {
         } else {
             inline
         };
-        Ok(Candidate { bytes: Stored { head, value }.usage(&key), version: head.version, key })
+        Ok(Candidate { bytes: Stored::new(head, value).usage(&key), version: head.version, key })
     }
 }

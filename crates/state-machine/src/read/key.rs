@@ -7,13 +7,14 @@
 //! generation, the replica may be removed, or the key may move. Then rows are missing. So a caller
 //! that finds no key must check [`is_current`].
 
-use crate::format::rows::{chunk_rest, decode_head};
+use super::chunk_rows::ChunkRows;
+use crate::format::rows::decode_head;
 use crate::format::state::ReplicaState;
 use crate::maintenance::load::decode_state;
-use bytes::{Bytes, BytesMut};
-use flotilla_storage::store::layout::{self, GENERATION_PREFIX_BYTES, RowKind, RowPrefix};
+use bytes::Bytes;
+use flotilla_storage::store::layout::{self, GENERATION_PREFIX_BYTES, RowPrefix};
 use flotilla_storage::store::{StateStore, StoreError, StoreView};
-use flotilla_types::{Key, KeyHead, LogIndex, ReplicaKey, Term, Timestamp, Version};
+use flotilla_types::{Key, KeyHead, LogIndex, ReplicaKey, Stored, Term, Timestamp, Version};
 
 /// The state of a key.
 pub enum Found {
@@ -143,6 +144,12 @@ fn state_of(
     Ok((state.generation == generation).then_some(state))
 }
 
+/// Decodes a key row, even if it has expired. A value in chunks is not loaded.
+pub fn decode_stored(row_key: &[u8], row: Bytes) -> Result<Stored, StoreError> {
+    let (head, value) = decode_head(&row_key[GENERATION_PREFIX_BYTES..], row)?;
+    Ok(Stored::new(head, value))
+}
+
 /// Decodes a key row. A value in chunks is still empty.
 fn decode(
     row_key: &[u8],
@@ -173,29 +180,12 @@ pub(crate) fn read_chunks(
 
 fn join_chunks(
     get: impl Fn(&[u8]) -> Result<Option<Bytes>, StoreError>,
-    RowPrefix { under, generation }: RowPrefix,
+    row_prefix: RowPrefix,
     key: &Key,
     head: KeyHead,
 ) -> Result<Bytes, StoreError> {
-    let damaged =
-        |what: String| StoreError::Damaged(format!("the value of key \"{key}\" of {under} {what}"));
-    let mut value = BytesMut::with_capacity(head.value_bytes as usize);
-    let kind = RowKind::Chunk.in_space(key.space());
-    for number in 0..head.chunks {
-        let row_key = layout::data_row(under, generation, kind, &chunk_rest(key, number));
-        let row = get(&row_key)?
-            .ok_or_else(|| damaged(format!("lacks chunk {number} of {}", head.chunks)))?;
-        let body = layout::verify(&row_key[GENERATION_PREFIX_BYTES..], &row)?;
-        let Some((version, piece)) = body.split_first_chunk::<8>() else {
-            return Err(damaged(format!("has no version in chunk {number}")));
-        };
-        if u64::from_le_bytes(*version) != head.version.0 {
-            return Err(damaged(format!("has chunk {number} of another version")));
-        }
-        value.extend_from_slice(piece);
-    }
-    if value.len() != head.value_bytes as usize {
-        return Err(damaged(format!("has {} bytes, not {}", value.len(), head.value_bytes)));
-    }
-    Ok(value.freeze())
+    let mut value = Vec::with_capacity(head.value_bytes as usize);
+    let rows = ChunkRows { get, row_prefix, key, head };
+    rows.read_all(|chunk| value.extend_from_slice(&chunk.bytes))?;
+    Ok(value.into())
 }

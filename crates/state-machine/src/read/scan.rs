@@ -5,7 +5,7 @@
 
 use super::budget::{Budget, ROW_BYTES};
 use super::key::{clock_if_current, read_chunks};
-use crate::format::rows::{decode_head, parse_name};
+use crate::format::rows::{parse_name, split_head};
 use bytes::Bytes;
 use flotilla_protocol::request::{Failure, FailureReason};
 use flotilla_protocol::scan::{ITEM_BYTES, ScanChunk, ScanItem, ScanRequest};
@@ -108,7 +108,12 @@ fn merge(
     }
     let mut chunk = ScanChunk::default();
     let mut bytes = 0;
-    while let Some((_, number)) = if request.reverse { next.pop_last() } else { next.pop_first() } {
+    // The last source needs no place in the map.
+    let mut only = None;
+    while let Some(number) = only.take().or_else(|| {
+        let (_, number) = if request.reverse { next.pop_last() } else { next.pop_first() }?;
+        Some(number)
+    }) {
         let source = &mut sources[number];
         let Some(row) = source.ahead.front() else { continue };
         let row_bytes = row.bytes(request);
@@ -139,8 +144,10 @@ fn merge(
         if source.ahead.is_empty() {
             source.read_ahead(read_ahead)?;
         }
-        if let Some(row) = source.ahead.front() {
-            next.insert(row.key.clone(), number);
+        match source.ahead.front() {
+            Some(_) if next.is_empty() => only = Some(number),
+            Some(row) => drop(next.insert(row.key.clone(), number)),
+            None => {}
         }
     }
     Ok(chunk)
@@ -173,6 +180,7 @@ pub(crate) struct Source<'a> {
 #[derive(Clone, Copy)]
 struct ReadAhead {
     reverse: bool,
+    keys_only: bool,
     rows_max: usize,
     bytes_max: usize,
 }
@@ -182,6 +190,7 @@ impl ReadAhead {
         let shards = shards.len().max(1);
         ReadAhead {
             reverse: request.reverse,
+            keys_only: request.keys_only,
             rows_max: (request.items_max as usize / shards).max(READ_AHEAD_ROWS_MIN) + 1,
             bytes_max: (request.bytes_max as usize / shards).min(READ_AHEAD_BYTES),
         }
@@ -231,7 +240,7 @@ impl<'a> Source<'a> {
             self.view.try_scan(&self.from, &self.to, &mut |row_key, row| {
                 let bytes = ROW_BYTES + row_key.len() + row.len();
                 if is_selected(slot_of(self.space, row_key)) {
-                    budget.note_visited(bytes + visit(read_row(row_key, row)?)?);
+                    budget.note_visited(bytes + visit(read_row(row_key, row, false)?)?);
                 } else {
                     budget.note_skipped(bytes);
                 }
@@ -247,7 +256,7 @@ impl<'a> Source<'a> {
 
     /// Reads the next rows into `ahead`.
     fn read_ahead(&mut self, read_ahead: ReadAhead) -> Result<(), StoreError> {
-        let ReadAhead { reverse, rows_max, bytes_max } = read_ahead;
+        let ReadAhead { reverse, keys_only, rows_max, bytes_max } = read_ahead;
         let Source { view, clock, slots, .. } = *self;
         let ahead = &mut self.ahead;
         let mut failed = None;
@@ -257,7 +266,7 @@ impl<'a> Source<'a> {
             if !slots.contains(slot_of(self.space, row_key)) {
                 return ControlFlow::Continue(());
             }
-            match read_row(row_key, row) {
+            match read_row(row_key, row, keys_only) {
                 Ok(found) if found.head.is_expired(clock) => return ControlFlow::Continue(()),
                 Ok(found) => ahead.push_back(found),
                 Err(StoreError::Damaged(_)) if self.skips_damage => {
@@ -268,7 +277,7 @@ impl<'a> Source<'a> {
                     return ControlFlow::Break(());
                 }
             }
-            bytes += row_key.len() + row.len();
+            bytes += row_key.len() + if keys_only { 0 } else { row.len() };
             if ahead.len() < rows_max && bytes < bytes_max {
                 return ControlFlow::Continue(());
             }
@@ -292,9 +301,10 @@ impl<'a> Source<'a> {
     }
 }
 
-fn read_row(row_key: &[u8], row: &[u8]) -> Result<Row, StoreError> {
-    let (head, inline) =
-        decode_head(&row_key[GENERATION_PREFIX_BYTES..], Bytes::copy_from_slice(row))?;
+fn read_row(row_key: &[u8], row: &[u8], keys_only: bool) -> Result<Row, StoreError> {
+    let relative_key = &row_key[GENERATION_PREFIX_BYTES..];
+    let (head, inline) = split_head(relative_key, layout::verify(relative_key, row)?)?;
+    let inline = if keys_only { Bytes::new() } else { Bytes::copy_from_slice(inline) };
     Ok(Row { key: read_key(row_key)?, head, inline })
 }
 

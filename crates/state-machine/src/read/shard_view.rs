@@ -237,6 +237,6 @@ impl ShardView {
             0 => inline.clone(),
             _ => read_chunks(&*self.view.0, self.row_prefix, key, *head)?,
         };
-        Ok(Some(Stored { head: *head, value }))
+        Ok(Some(Stored::new(*head, value)))
     }
 }

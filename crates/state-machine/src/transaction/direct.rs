@@ -7,18 +7,18 @@ use crate::apply::EntryError;
 use crate::apply::entry_applier::EntryApplier;
 use flotilla_storage::store::StateStore;
 use flotilla_types::{
-    Edit, Operation, OperationResult, Purpose, Transaction, TransactionResult, Version,
+    Operation, OperationResult, Purpose, Transaction, TransactionResult, Version,
 };
 
 pub(crate) fn needs_draft(transaction: &Transaction) -> bool {
     let is_direct = |operation: &Operation| match operation {
         // A draft does not see the garbage markers that its own mutations cause.
         Operation::Write(mutation) => {
-            matches!(mutation.as_edit(), None | Some(Edit::Store { .. } | Edit::Patch { .. }))
+            mutation.as_edit().is_none_or(|edit| edit.lifetime().is_some())
                 && mutation.key.internal_name(Purpose::Garbage).is_none()
         }
         Operation::Keep(_) => true,
-        Operation::Get(_) | Operation::Head(_) | Operation::Watch(_) => false,
+        Operation::Get(_) | Operation::Head(_) | Operation::Watch(_) | Operation::Range(_) => false,
     };
     transaction.request_id.is_some() || !transaction.operations().all(is_direct)
 }

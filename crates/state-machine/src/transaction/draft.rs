@@ -75,9 +75,10 @@ impl Draft {
         }
         let (last, link) = self.writes.iter_mut().rfind(|(write, _)| write.key == *key)?;
         let old = last.after.as_mut()?;
-        if !old.head.tag.is_string() || !patch.fits(old.value.len()) {
+        if !old.head.tag.is_string() || !patch.fits(old.head.value_bytes as usize) {
             return None;
         }
+        old.join_chunks();
         link.is_amended = true;
         let before = old.head;
         // The history needs the first state whole.
@@ -93,7 +94,7 @@ impl Draft {
         self.version.0 += 1;
         let version = self.version;
         let head = KeyHead::of_value(version, before.tag, &value, before.deadline);
-        let after = Some(Stored { head, value });
+        let after = Some(Stored::new(head, value));
         self.overlay.set(key.clone(), after.clone());
         let write = Write {
             key: key.clone(),
@@ -229,7 +230,9 @@ impl<S: StateStore> EntryApplier<'_, S> {
             };
             let present = current.as_mut().filter(|stored| !stored.head.is_expired(start.clock));
             let result = match (operation, present) {
-                (Operation::Get(_) | Operation::Head(_), None) => OperationResult::Absent,
+                (Operation::Get(_) | Operation::Head(_) | Operation::Range(_), None) => {
+                    OperationResult::Absent
+                }
                 (Operation::Keep(_), _) => OperationResult::Absent,
                 (Operation::Watch(_), None) => OperationResult::AbsentAt(start.version),
                 (Operation::Head(_) | Operation::Watch(_), Some(Stored { head, .. })) => {
@@ -240,6 +243,17 @@ impl<S: StateStore> EntryApplier<'_, S> {
                         expires_at: head.deadline,
                         read_at: start.clock,
                     })
+                }
+                (Operation::Range(range), Some(stored)) => {
+                    let KeyHead { version, tag, value_bytes, deadline, .. } = stored.head;
+                    let bytes = range.within(value_bytes as usize).len() as u64;
+                    draft.returned += bytes;
+                    if draft.returned > space.into() {
+                        continue;
+                    }
+                    self.effort.bytes += bytes;
+                    let value = self.load_range(range, stored)?;
+                    OperationResult::Value { version, tag, value, expires_at: deadline }
                 }
                 (Operation::Get(_), Some(stored)) => {
                     let KeyHead { version, tag, value_bytes, deadline, .. } = stored.head;

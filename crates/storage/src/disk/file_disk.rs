@@ -21,7 +21,7 @@ use std::time::UNIX_EPOCH;
 
 static ZEROS: [u8; 128 << 10] = [0; 128 << 10];
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct FileDisk {
     dir: PathBuf,
     is_read_only: bool,

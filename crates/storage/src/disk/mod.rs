@@ -70,6 +70,9 @@ pub trait Disk {
     fn zero_fill(&self, file: &Self::File, offset: u64, length: u64) -> Result<(), DiskError>;
     /// Makes all writes to the file durable. After an error, the content is unknown: do not retry.
     fn sync_data(&self, file: &Self::File) -> Result<(), DiskError>;
+    /// Announces the next [`Disk::sync_data`] of this open file. That sync need not cover later
+    /// writes, nor earlier ones that a running sync of another open file covers.
+    fn begin_sync(&self, _file: &Self::File) {}
     /// A hint that the synced bytes before `end` will not be read soon, and need not stay in the
     /// page cache.
     fn evict(&self, _file: &Self::File, _end: u64) {}

@@ -25,6 +25,8 @@ pub struct SimulatedDisk(Arc<Mutex<Inner>>);
 pub struct SimulatedFile {
     id: u64,
     epoch: u64,
+    /// Differs for each opening.
+    handle: u64,
 }
 
 #[derive(Debug)]
@@ -56,6 +58,7 @@ struct Inner {
     durable_names: BTreeMap<String, u64>,
     name_changes: Vec<NameChange>,
     next_id: u64,
+    next_handle: u64,
     /// Increased when the process ends, so that its files and locks become invalid.
     epoch: u64,
     locked: bool,
@@ -244,6 +247,11 @@ impl Inner {
         Ok(())
     }
 
+    fn opened(&mut self, id: u64) -> SimulatedFile {
+        self.next_handle += 1;
+        SimulatedFile { id, epoch: self.epoch, handle: self.next_handle }
+    }
+
     fn name_of(&self, id: u64) -> String {
         self.names
             .iter()
@@ -400,7 +408,7 @@ impl Disk for SimulatedDisk {
         let mut disk = self.inner();
         disk.call("open", name)?;
         let id = *disk.names.get(name).ok_or_else(|| missing("open", name))?;
-        Ok(SimulatedFile { id, epoch: disk.epoch })
+        Ok(disk.opened(id))
     }
 
     fn create(&self, name: &str) -> Result<SimulatedFile, DiskError> {
@@ -410,7 +418,7 @@ impl Disk for SimulatedDisk {
         disk.next_id += 1;
         disk.files.insert(id, Content::default());
         disk.change(NameChange::Create(name.to_owned(), id));
-        Ok(SimulatedFile { id, epoch: disk.epoch })
+        Ok(disk.opened(id))
     }
 
     fn len(&self, file: &SimulatedFile) -> Result<u64, DiskError> {
@@ -450,11 +458,17 @@ impl Disk for SimulatedDisk {
         let failed = disk.call("sync", &path);
         let content = disk.file(file, "sync")?;
         if failed.is_ok() {
-            content.sync()
+            content.sync(file.handle)
         } else {
-            content.fail_sync()
+            content.fail_sync(file.handle)
         }
         failed
+    }
+
+    fn begin_sync(&self, file: &SimulatedFile) {
+        if let Ok(content) = self.inner().file(file, "sync") {
+            content.begin_sync(file.handle);
+        }
     }
 
     fn sync_dir(&self) -> Result<(), DiskError> {

@@ -12,13 +12,21 @@ pub(super) struct Content {
     /// What remains if all unsynced writes are lost.
     pub(super) durable: Vec<u8>,
     /// Unsynced writes, in order.
-    writes: Vec<(u64, Written)>,
+    writes: Vec<Unsynced>,
     /// Sectors whose sync failed. The kernel then treats them as clean: programs read the new
     /// content, later syncs skip it, and a power failure may revert it.
     orphaned: BTreeSet<u64>,
     /// Sectors whose first sync failed. On ext4, their blocks stay marked as unwritten. After a
     /// power failure they read as zeros, whatever was written and synced later.
     unwritten: BTreeSet<u64>,
+}
+
+#[derive(Clone, Debug)]
+struct Unsynced {
+    offset: u64,
+    written: Written,
+    /// The open file whose running sync covers it.
+    synced_by: Option<u64>,
 }
 
 #[derive(Clone, Debug)]
@@ -34,18 +42,26 @@ impl Content {
 
     pub(super) fn write(&mut self, offset: u64, written: Written) {
         overlay(&mut self.current, offset, &written);
-        self.writes.push((offset, written));
+        self.writes.push(Unsynced { offset, written, synced_by: None });
     }
 
-    fn sectors(&self) -> BTreeSet<u64> {
-        let touched = |(offset, written): &(u64, Written)| sectors_of(*offset, written.len());
-        self.writes.iter().flat_map(touched).collect()
+    pub(super) fn begin_sync(&mut self, handle: u64) {
+        for write in &mut self.writes {
+            write.synced_by.get_or_insert(handle);
+        }
     }
 
-    pub(super) fn sync(&mut self) {
+    /// The writes that the sync of this open file covers. Without `begin_sync`, those are all.
+    fn take_writes(&mut self, handle: u64) -> Vec<Unsynced> {
+        let is_covered = |write: &Unsynced| write.synced_by == Some(handle);
+        let has_begun = self.writes.iter().any(is_covered);
+        self.writes.extract_if(.., |write| !has_begun || is_covered(write)).collect()
+    }
+
+    pub(super) fn sync(&mut self, handle: u64) {
         // Copies only the sectors that changed, so that syncs of large files are fast.
         self.durable.resize(self.current.len(), 0);
-        for (offset, written) in std::mem::take(&mut self.writes) {
+        for Unsynced { offset, written, .. } in self.take_writes(handle) {
             let from = (offset / SECTOR_BYTES * SECTOR_BYTES) as usize;
             let to = ((offset + written.len()).next_multiple_of(SECTOR_BYTES) as usize)
                 .min(self.current.len());
@@ -65,11 +81,12 @@ impl Content {
         }
     }
 
-    pub(super) fn fail_sync(&mut self) {
-        let sectors = self.sectors();
+    pub(super) fn fail_sync(&mut self, handle: u64) {
+        let touched = |write: Unsynced| sectors_of(write.offset, write.written.len());
+        let sectors: BTreeSet<u64> =
+            self.take_writes(handle).into_iter().flat_map(touched).collect();
         self.unwritten.extend(sectors.range((self.durable.len() as u64).div_ceil(SECTOR_BYTES)..));
         self.orphaned.extend(sectors);
-        self.writes.clear();
     }
 
     /// Applies a power failure. See [`super::SimulatedDisk::crash`].
@@ -84,7 +101,7 @@ impl Content {
             // For each sector, the writes that touch it. A prefix of them survives.
             let mut touching: BTreeMap<u64, Vec<usize>> =
                 orphaned.iter().map(|sector| (*sector, Vec::new())).collect();
-            for (number, (offset, written)) in writes.iter().enumerate() {
+            for (number, Unsynced { offset, written, .. }) in writes.iter().enumerate() {
                 sectors_of(*offset, written.len())
                     .for_each(|sector| touching.entry(sector).or_default().push(number));
             }
@@ -105,7 +122,8 @@ impl Content {
                         .copy_from_slice(&self.current[from as usize..to as usize]);
                     continue;
                 }
-                for (offset, written) in numbers[..kept].iter().map(|number| &writes[*number]) {
+                for number in &numbers[..kept] {
+                    let Unsynced { offset, written, .. } = &writes[*number];
                     let (low, high) = (from.max(*offset), to.min(offset + written.len()));
                     let part = written.part(low - offset, high - offset);
                     overlay(&mut self.durable, low, &part);

@@ -3,7 +3,7 @@
 //! **Writing.** [`RaftLog::append`] writes a batch of records with one write. [`RaftLog::sync`]
 //! makes all appended batches durable with one fdatasync. Segments are allocated at full size
 //! before they are used, so fdatasync has no metadata to write. A batch has one checksum: recovery
-//! finds all of it or nothing.
+//! finds all of it or nothing. With [`RaftLog::begin_sync`], several syncs run at the same time.
 //!
 //! **Damage or torn write.** Each batch states up to where the log was synced when it was written:
 //! a sync mark. An invalid batch below the highest sync mark is damage: it is reported and never
@@ -51,6 +51,7 @@ pub mod fuzzing;
 mod injection;
 mod located;
 mod moving;
+mod overlap;
 mod presence;
 mod read;
 mod record;
@@ -67,6 +68,7 @@ mod verify;
 pub use error::LogError;
 pub use injection::{batch_ranges, damage_tail, remove_newest_segment, stated_bytes};
 pub use located::LocatedEntries;
+pub use overlap::{BegunSync, EndedSync, SYNCS_MAX};
 pub use presence::KnownSegments;
 pub use record::{InstallPhase, InstallRecord, LogBatch, LogRecord, RecordLayout};
 pub use recovery::{
@@ -75,8 +77,9 @@ pub use recovery::{
 pub use verify::{LogReport, verify, verify_as};
 
 use crate::disk::{Disk, DiskError, FileDisk};
-use flotilla_types::ReplicaKey;
+use flotilla_types::{PlantedFault, ReplicaKey};
 use format::{Format, PAGE_BYTES};
+use overlap::Overlap;
 use segment::BATCH_HEADER_BYTES;
 use spares::Spares;
 use state::{Plan, RecordLocation, State};
@@ -100,8 +103,13 @@ pub struct LogOptions {
     /// segment. If clients cannot guess it, the values left in a reused file cannot pose as
     /// batches.
     pub first_segment: u64,
-    /// A planted bug: recovery truncates at the first invalid batch, even below the sync mark.
-    pub cuts_below_sync_mark: bool,
+    pub planted_fault: Option<PlantedFault>,
+}
+
+impl LogOptions {
+    fn has_fault(&self, fault: PlantedFault) -> bool {
+        self.planted_fault == Some(fault)
+    }
 }
 
 impl Default for LogOptions {
@@ -111,7 +119,7 @@ impl Default for LogOptions {
             segment_count_max: 8,
             spare_count_max: 2,
             first_segment: 1,
-            cuts_below_sync_mark: false,
+            planted_fault: None,
         }
     }
 }
@@ -153,6 +161,7 @@ pub struct RaftLog<D: Disk> {
     stated: u32,
     /// End of the last batch with records.
     records_end: u32,
+    overlap: Overlap<D::File>,
     is_poisoned: bool,
     /// Purges of the entries that [`ClosedLog::read_unapplied`] has left out.
     left_out: Vec<LogRecord>,
@@ -216,13 +225,11 @@ impl<D: Disk> RaftLog<D> {
     /// Writes a batch. It is durable after the next [`RaftLog::sync`].
     ///
     /// After [`LogError::Full`], nothing was written and the log can still be used. All other
-    /// errors poison it. Panics if a record violates the rules of [`LogRecord`].
+    /// errors poison it. Panics if a record violates the rules of [`LogRecord`], or if syncs run
+    /// and the batch is not one that [`RaftLog::continues_segment`].
     pub fn append(&mut self, batch: &LogBatch) -> Result<(), LogError> {
         self.check_poison()?;
-        let length = self.empty_batch_len()
-            + batch.records.iter().map(LogRecord::encoded_len).sum::<usize>();
-        assert!(length <= BATCH_BYTES_MAX, "a batch of {length} bytes exceeds {BATCH_BYTES_MAX}");
-        let length = segment::padded(length);
+        let length = self.batch_len(batch);
         let has_entries =
             batch.records.iter().any(|record| matches!(record, LogRecord::Entries { .. }));
         if self.stored_len(length) > self.room_for_entries() {
@@ -256,6 +263,7 @@ impl<D: Disk> RaftLog<D> {
     /// or not.
     pub fn sync(&mut self) -> Result<(), LogError> {
         self.check_poison()?;
+        assert!(!self.is_syncing(), "it must not overtake a sync that may fail");
         if self.synced < self.records_end {
             self.sync_newest()?;
             self.cover_purges()?;
@@ -310,6 +318,11 @@ impl<D: Disk> RaftLog<D> {
     /// All batches before this position are durable.
     pub fn synced_end(&self) -> LogEnd {
         LogEnd { segment: self.number(), offset: self.synced }
+    }
+
+    /// All appended batches are durable when [`RaftLog::synced_end`] has reached this position.
+    pub fn appended_end(&self) -> LogEnd {
+        LogEnd { segment: self.number(), offset: self.records_end }
     }
 
     /// See [`ClosedLog::end`].
@@ -457,12 +470,16 @@ impl<D: Disk> RaftLog<D> {
             self.is_poisoned = true;
         }
         self.guard(synced)?;
-        let evictable = self.position - self.position % EVICTION_BYTES;
+        self.note_synced(self.position);
+        Ok(())
+    }
+
+    fn note_synced(&mut self, end: u32) {
+        let evictable = end - end % EVICTION_BYTES;
         if self.synced < evictable {
             self.disk.evict(&self.newest().file, evictable.into());
         }
-        self.synced = self.position;
-        Ok(())
+        self.synced = end;
     }
 
     /// Starts a batch in the buffer. An unsure log repeats that fact in each batch, because no
@@ -478,6 +495,14 @@ impl<D: Disk> RaftLog<D> {
     fn empty_batch_len(&self) -> usize {
         let flag = if self.state.is_unsure { LogRecord::Unsure(true).encoded_len() } else { 0 };
         BATCH_HEADER_BYTES as usize + flag
+    }
+
+    /// With its padding.
+    fn batch_len(&self, batch: &LogBatch) -> u32 {
+        let length = self.empty_batch_len()
+            + batch.records.iter().map(LogRecord::encoded_len).sum::<usize>();
+        assert!(length <= BATCH_BYTES_MAX, "a batch of {length} bytes exceeds {BATCH_BYTES_MAX}");
+        segment::padded(length)
     }
 
     /// Encodes the batch into the buffer.

@@ -37,7 +37,8 @@ impl RaftLog<FileDisk> {
         {
             return Err(LostFile(path(before.segment)));
         }
-        known.tail = self.read_tail(self.number(), u64::from(self.position) - TAIL_BYTES as u64);
+        // Not at `position`: all batches that only fill a page end with the same bytes.
+        known.tail = self.read_tail(self.number(), u64::from(self.records_end) - TAIL_BYTES as u64);
         Ok(())
     }
 

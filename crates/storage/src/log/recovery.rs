@@ -3,6 +3,7 @@
 
 use super::continuation;
 use super::format::Format;
+use super::overlap::Overlap;
 use super::read::Window;
 use super::record::{InstallPhase, InstallRecord, RecordLayout};
 use super::replay::{Replay, SegmentEnd};
@@ -122,7 +123,7 @@ impl<D: Disk> ClosedLog<D> {
         let numbers = segment_numbers(&disk, &names, layout)?;
         let mut replay = Replay::default();
         replay.layout = layout;
-        replay.cuts_below_sync_mark = options.cuts_below_sync_mark;
+        replay.planted_fault = options.planted_fault;
         let mut segments = BTreeMap::new();
         let mut newest = None;
         if let Some(oldest) = numbers.first() {
@@ -188,6 +189,7 @@ impl<D: Disk> ClosedLog<D> {
             synced: 0,
             stated: 0,
             records_end: 0,
+            overlap: Overlap::default(),
             is_poisoned: false,
             left_out,
             buffer: Vec::new(),

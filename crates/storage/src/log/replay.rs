@@ -44,7 +44,7 @@ pub(super) struct SegmentEnd {
 #[derive(Default)]
 pub(super) struct Replay {
     /// See [`super::LogOptions`].
-    pub(super) cuts_below_sync_mark: bool,
+    pub(super) planted_fault: Option<PlantedFault>,
     pub(super) layout: RecordLayout,
     pub(super) state: State,
     pub(super) damage: Vec<Damage>,
@@ -66,7 +66,7 @@ pub(super) struct Replay {
 
 impl Replay {
     fn has_fault(&self, fault: PlantedFault) -> bool {
-        fault == PlantedFault::CutBelowSyncMark && self.cuts_below_sync_mark
+        self.planted_fault == Some(fault)
     }
 
     /// Records damage. `lossy`: it may have destroyed records.

@@ -9,6 +9,7 @@ use crate::disk::Disk;
 impl<D: Disk> RaftLog<D> {
     /// Starts a new segment with space for a batch of `length` bytes.
     pub(super) fn roll(&mut self, length: u32) -> Result<(), LogError> {
+        self.close_sync_files();
         let end = self.position;
         if self.synced < end {
             self.sync_newest()?;
@@ -120,12 +121,15 @@ impl<D: Disk> RaftLog<D> {
     /// Syncs an empty batch if segments are about to be removed. Otherwise a bad sector at the end
     /// of the log could undo the purges or moves that freed them, and replicas would lack entries.
     pub(super) fn cover_purges(&mut self) -> Result<(), LogError> {
-        let has_unneeded = self.segments.range(..self.first_kept()).next().is_some();
-        if has_unneeded && self.has_sector_checksums() && self.has_room(0) {
+        if self.has_unneeded_segments() && self.has_sector_checksums() && self.has_room(0) {
             self.write_mark()?;
             self.sync_newest()?;
         }
         Ok(())
+    }
+
+    pub(super) fn has_unneeded_segments(&self) -> bool {
+        self.segments.range(..self.first_kept()).next().is_some()
     }
 
     fn first_kept(&self) -> u64 {

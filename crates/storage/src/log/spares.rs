@@ -137,8 +137,9 @@ impl<D: Disk> RaftLog<D> {
     }
 
     /// Fills a part of the next spare file, so that it is ready at the next roll. Ignores errors:
-    /// the roll tries again.
-    pub(super) fn prepare_spare(&mut self) {
+    /// the roll tries again. [`RaftLog::sync`] calls it, but [`RaftLog::end_sync`] does not, so
+    /// that its caller can report the sync first.
+    pub fn prepare_spare(&mut self) {
         if !self.spares.ready.is_empty() {
             // Otherwise the first sync after the next roll would fill a whole file at once.
             self.spares.bytes_at_last_fill = self.bytes_appended;

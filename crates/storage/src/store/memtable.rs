@@ -2,6 +2,9 @@
 //!
 //! A write changes only the [`Memtable`], which lists the changed rows. Its owner moves that list
 //! into [`SortedRows`] when it needs their order.
+//!
+//! If a row was created and deleted in the same memtable, its tombstone hides nothing. It stays for
+//! single reads, but is not sorted, so neither scans nor the checkpoint pass it.
 
 #![expect(clippy::disallowed_types, reason = "nothing depends on the order of the hash map")]
 
@@ -20,8 +23,11 @@ const ROW_OVERHEAD: usize = 190;
 const LEAF_ROWS_MAX: usize = 32;
 /// New rows are sorted together if they are this many times as many as the sorted ones.
 const REBUILD_FACTOR: usize = 4;
-/// Whether the row has a value, and the length of its key.
+/// The flags of the row, and the length of its key.
 const HEADER_BYTES: usize = 5;
+const HAS_VALUE: u8 = 1;
+/// Without this memtable, the store would have no such row.
+const IS_NEW: u8 = 2;
 const CACHE_LINE_BYTES: usize = 64;
 /// The processor loads the rest of a longer row by itself, once that is read in order.
 const PRELOAD_BYTES_MAX: usize = 8 * CACHE_LINE_BYTES;
@@ -104,7 +110,13 @@ impl RowBuilder {
     }
 
     pub fn put(&mut self, key_bytes: usize, batch: &mut WriteBatch) {
-        self.0[0] = 1;
+        self.0[0] = HAS_VALUE;
+        self.finish(key_bytes, batch);
+    }
+
+    /// Like [`RowBuilder::put`], if the caller has read that there is no such row.
+    pub fn create(&mut self, key_bytes: usize, batch: &mut WriteBatch) {
+        self.0[0] = HAS_VALUE | IS_NEW;
         self.finish(key_bytes, batch);
     }
 
@@ -137,7 +149,7 @@ impl Row {
 
     /// `None`: the row is deleted.
     pub(super) fn value(&self) -> Option<&[u8]> {
-        (self.0[0] == 1).then(|| &self.0[HEADER_BYTES + self.key().len()..])
+        (self.0[0] & HAS_VALUE != 0).then(|| &self.0[HEADER_BYTES + self.key().len()..])
     }
 
     pub(super) fn shared_value(&self) -> Option<Bytes> {
@@ -153,6 +165,18 @@ impl Row {
 
     fn bytes(&self) -> usize {
         self.0.len() - HEADER_BYTES
+    }
+
+    fn hides_nothing(&self) -> bool {
+        self.0[0] == IS_NEW
+    }
+
+    /// Only the first row of a key in a memtable knows what is below it.
+    #[inline]
+    fn inherit_from(&mut self, replaced: &Row) {
+        if (self.0[0] ^ replaced.0[0]) & IS_NEW != 0 {
+            Arc::make_mut(&mut self.0)[0] ^= IS_NEW;
+        }
     }
 }
 
@@ -191,32 +215,33 @@ impl Memtable {
     }
 
     #[inline]
-    fn insert_hashed(&mut self, row: Row, hash: u64) {
+    fn insert_hashed(&mut self, mut row: Row, hash: u64) {
         self.bytes += row.bytes();
-        let mut new = Slot { row: row.clone(), position: self.taken + self.unsorted.len() };
+        let position = self.taken + self.unsorted.len();
         let slot = match self.by_hash.entry(hash) {
             Entry::Vacant(vacant) => {
-                vacant.insert(new);
+                vacant.insert(Slot { row: row.clone(), position });
                 return self.unsorted.push(row);
             }
             Entry::Occupied(first) if first.get().row.key() == row.key() => first.into_mut(),
             Entry::Occupied(_) => match self.by_key.get_mut(row.key()) {
                 Some(slot) => slot,
                 None => {
-                    self.by_key.insert(row.key().to_vec(), new);
+                    self.by_key.insert(row.key().to_vec(), Slot { row: row.clone(), position });
                     return self.unsorted.push(row);
                 }
             },
         };
         self.bytes -= slot.row.bytes();
+        row.inherit_from(&slot.row);
         if let Some(at) = slot.position.checked_sub(self.taken) {
-            new.position = slot.position;
-            self.unsorted[at] = row;
+            self.unsorted[at] = row.clone();
         } else {
             self.replaced_bytes += slot.row.bytes() + ROW_OVERHEAD;
-            self.unsorted.push(row);
+            slot.position = position;
+            self.unsorted.push(row.clone());
         }
-        *slot = new;
+        slot.row = row;
     }
 
     /// The rows that have changed since the last call, for [`SortedRows::extend`].
@@ -259,7 +284,10 @@ impl SortedRows {
     }
 
     /// Adds or replaces rows. Their keys must differ.
-    pub(super) fn extend(&mut self, rows: Vec<Row>) {
+    pub(super) fn extend(&mut self, mut rows: Vec<Row>) {
+        for tombstone in rows.extract_if(.., |row| row.hides_nothing()) {
+            self.remove(tombstone.key());
+        }
         if rows.len() <= REBUILD_FACTOR * self.count {
             for row in rows {
                 self.insert(row);
@@ -288,6 +316,15 @@ impl SortedRows {
             Some(replaced) => self.bytes -= replaced.bytes(),
             None => self.count += 1,
         }
+    }
+
+    fn remove(&mut self, key: &[u8]) {
+        let Some(row) = self.get(key) else { return };
+        self.bytes -= row.bytes();
+        self.count -= 1;
+        let (prefix, start) = split(key);
+        let part = Arc::make_mut(&mut self.parts).get_mut(&prefix).expect("it has the row");
+        part.remove(start, key);
     }
 
     pub(super) fn range<'a>(
@@ -358,6 +395,18 @@ impl Part {
             leaves.insert(number + 1, Leaf::new(upper));
         }
         None
+    }
+
+    /// It must have the row.
+    fn remove(&mut self, start: Start, key: &[u8]) {
+        let number = self.find(start, key);
+        let leaves = Arc::make_mut(&mut self.0);
+        let rows = Arc::make_mut(&mut leaves[number].rows);
+        rows.remove(rows.binary_search_by(|row| compare(row, start, key)).expect("it is there"));
+        match rows.first() {
+            Some((first, _)) => leaves[number].start = *first,
+            None => drop(leaves.remove(number)),
+        }
     }
 
     fn range<'a>(

@@ -9,7 +9,7 @@ mod expiry;
 mod tests;
 
 use super::hash_order::{self, Batch};
-use crate::tree::{Collection, Head, Item, Position, Tree, gather};
+use crate::tree::{Collection, Head, Item, MANY_MIN, Position, Tree, Update, gather};
 use crate::{Context, Stop};
 use bytes::Bytes;
 use deadlines::BY_DEADLINE;
@@ -31,6 +31,10 @@ impl Field {
     fn lasting(Item { key: name, value }: Item) -> Field {
         Field { name, value, deadline: None }
     }
+}
+
+pub(super) fn count_true(results: &[bool]) -> u64 {
+    results.iter().filter(|result| **result).count() as u64
 }
 
 /// The fields of a hash without pages.
@@ -97,6 +101,59 @@ impl Hash {
         let position = self.find(cx, field)?;
         self.0.remove_range(cx, FIELDS, position.ranks())?;
         Ok(position.is_found || self.remove_expiring(cx, field)?)
+    }
+
+    /// Like [`Hash::set`] without deadlines. Returns the number of new fields.
+    pub(crate) fn set_all(&mut self, cx: &mut Context, pairs: &[[Bytes; 2]]) -> Result<u64, Stop> {
+        if !self.prepare_for_many(cx, pairs.iter().map(|[field, _]| field))? {
+            let added = gather(pairs, |[field, value]| self.set(cx, field, value, None))?;
+            return Ok(count_true(&added));
+        }
+        // Like Redis, it counts as a change even if the values stay the same.
+        self.0.mark_changed();
+        let updates = pairs.iter().map(|[field, value]| (field, Some(&value[..])));
+        self.update_all(cx, updates).map(|(count, found)| count - found)
+    }
+
+    /// Returns how many of the fields existed.
+    pub(crate) fn remove_all(&mut self, cx: &mut Context, fields: &[Bytes]) -> Result<u64, Stop> {
+        if fields.len() < MANY_MIN || !self.0.has_pages() || self.0.len(BY_DEADLINE) > 0 {
+            return Ok(count_true(&gather(fields, |field| self.remove(cx, field))?));
+        }
+        self.update_all(cx, fields.iter().map(|field| (field, None))).map(|(_, found)| found)
+    }
+
+    /// Whether these fields are added page by page. If they will need pages, it gets them now.
+    #[inline]
+    pub(super) fn prepare_for_many<'a>(
+        &mut self,
+        cx: &mut Context,
+        fields: impl ExactSizeIterator<Item = &'a Bytes>,
+    ) -> Result<bool, Stop> {
+        if fields.len() < MANY_MIN || self.0.len(BY_DEADLINE) > 0 {
+            return Ok(false);
+        }
+        let small_max = cx.limits().small_items_max;
+        if !self.0.has_pages() && fields.len() > small_max {
+            let mut distinct = std::collections::BTreeSet::new();
+            if fields.into_iter().any(|field| distinct.insert(field) && distinct.len() > small_max)
+            {
+                self.add_pages(cx)?;
+            }
+        }
+        Ok(self.0.has_pages())
+    }
+
+    /// See [`Collection::update_all`].
+    pub(super) fn update_all<'a>(
+        &mut self,
+        cx: &mut Context,
+        updates: impl Iterator<Item = (&'a Bytes, Option<&'a [u8]>)>,
+    ) -> Result<(u64, u64), Stop> {
+        let updates =
+            updates.map(|(field, value)| Update { key: hash_order::key(&self.0, field), value });
+        let updates = updates.collect();
+        self.0.update_all(cx, FIELDS, updates)
     }
 
     /// The keys of the items are the fields.
@@ -175,9 +232,10 @@ impl Hash {
     }
 
     fn add_pages_if_needed(&mut self, cx: &mut Context) -> Result<(), Stop> {
-        if !self.0.needs_pages(cx) {
-            return Ok(());
-        }
+        if self.0.needs_pages(cx) { self.add_pages(cx) } else { Ok(()) }
+    }
+
+    fn add_pages(&mut self, cx: &mut Context) -> Result<(), Stop> {
         let items = self.0.items(cx, FIELDS, 0..u64::MAX)?;
         let expiring = self.0.items(cx, BY_DEADLINE, 0..u64::MAX)?;
         self.0.restart_with_pages(cx);

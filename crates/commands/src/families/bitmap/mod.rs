@@ -1,183 +1,64 @@
 //! Commands on the bits of a string. Bit 0 is the highest bit of the first byte.
 
 mod field;
+mod span;
 
-use crate::arguments::{Arguments, integer, is, syntax_error};
-use crate::error_kind::THE_LIMIT_IS;
+use crate::arguments::{Arguments, is, syntax_error};
 use crate::events::EventRule;
 use crate::table::{Keys, ONE, commands};
 use crate::{Context, Lifetime, Stop};
-use bytes::Bytes;
 use flotilla_api::redis::Value;
-use flotilla_types::parse_integer;
-use std::ops::Range;
+use flotilla_types::{BitField, OperationResult};
+use span::Span;
 
-/// That of Redis. Writes are also limited by the size of a value.
-const OFFSET_MAX: i64 = u32::MAX as i64;
 /// For [`Context::charge`].
 const BYTES_PER_UNIT: usize = 32;
 
 commands! {
     "bitmap" {
         "getbit", 3, ONE, [READ_ONLY, FAST, READS_PART], "key offset",
-            "Returns a bit", Run(getbit);
+            "Returns a bit", Parse(field::getbit);
         "setbit", 4, ONE, [WRITE, DENY_OOM], "key offset 0|1",
-            "Sets a bit and returns the old one", Run(setbit);
+            "Sets a bit and returns the old one", Parse(field::setbit);
         "bitcount", -2, ONE, [READ_ONLY, READS_PART], "key [start [end [BYTE|BIT]]]",
-            "Counts the bits that are set", Run(bitcount);
+            "Counts the bits that are set", Parse(span::bitcount);
         "bitpos", -3, ONE, [READ_ONLY, READS_PART], "key 0|1 [start [end [BYTE|BIT]]]",
-            "Finds the first bit that is clear or set", Run(bitpos);
+            "Finds the first bit that is clear or set", Parse(span::bitpos);
         "bitop", -4, Keys::range(2, -1, 1), [WRITE, DENY_OOM], "AND|OR|XOR|NOT destination key...",
             "Combines strings bit by bit", Run(bitop),
             event: EventRule::Stores("set");
         "bitfield", -2, ONE, [WRITE, DENY_OOM],
             "key [GET type offset] [SET|INCRBY type offset number] [OVERFLOW WRAP|SAT|FAIL]...",
-            "Reads and changes integers of any width", Run(field::bitfield),
-            event: EventRule::Edits("setbit");
+            "Reads and changes integers of any width", Parse(field::bitfield);
         "bitfield_ro", -2, ONE, [READ_ONLY, FAST, READS_PART], "key [GET type offset]...",
-            "Reads integers of any width", Run(field::bitfield);
+            "Reads integers of any width", Parse(field::bitfield);
     }
 }
 
-/// `word` counts in steps of `step` bits.
-fn parse_offset(word: &[u8], step: usize) -> Result<usize, Value> {
-    match parse_integer(word).and_then(|count| count.checked_mul(step as i64)) {
-        Some(offset @ 0..=OFFSET_MAX) => Ok(offset as usize),
-        _ => Err(Value::error("bit offset is not an integer or out of range")),
-    }
+/// How the reply follows from the ranges of the string that a command has read.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum BitReply {
+    /// The number of a single field.
+    Bit(BitField),
+    Fields(Vec<BitField>),
+    Count(Span),
+    /// Whether it seeks a bit that is set.
+    Position(Span, bool),
 }
 
-/// Bits after the end are clear.
-fn bit(bytes: &[u8], offset: usize) -> bool {
-    bytes.get(offset / 8).is_some_and(|byte| byte & (0x80 >> (offset % 8)) != 0)
-}
-
-fn set_bit(bytes: &mut [u8], offset: usize, is_set: bool) {
-    if bit(bytes, offset) != is_set {
-        bytes[offset / 8] ^= 0x80 >> (offset % 8);
-    }
-}
-
-/// Lets `change` edit the value, padded to at least `bits`. Stores it if it then differs.
-fn edit<T>(
-    cx: &mut Context,
-    arguments: &Arguments,
-    bits: usize,
-    change: impl FnOnce(&mut [u8]) -> T,
-) -> Result<T, Stop> {
-    let key = arguments.key()?;
-    let old = cx.string(&key)?.unwrap_or_default();
-    let mut new = padded_copy(cx, &old, bits)?;
-    let result = change(&mut new);
-    if new != old {
-        cx.store_string(&key, new.into(), Lifetime::Keep)?;
-    }
-    Ok(result)
-}
-
-fn padded_copy(cx: &mut Context, old: &[u8], bits: usize) -> Result<Vec<u8>, Stop> {
-    let length = bits.div_ceil(8).max(old.len());
-    let limit = cx.limits().value_bytes_max;
-    if length > limit {
-        return Err(Stop::error(format_args!(
-            "bit offset is out of range: the value would have {length} bytes, and {THE_LIMIT_IS} \
-             {limit} (--value-bytes-max)"
-        )));
-    }
-    cx.charge(length / BYTES_PER_UNIT)?;
-    let mut new = Vec::with_capacity(length);
-    new.extend_from_slice(old);
-    new.resize(length, 0);
-    Ok(new)
-}
-
-fn getbit(cx: &mut Context, arguments: &Arguments) -> Result<Value, Stop> {
-    let offset = parse_offset(&arguments.words[1], 1)?;
-    let value = cx.string(&arguments.key()?)?.unwrap_or_default();
-    Ok(Value::Integer(bit(&value, offset).into()))
-}
-
-fn setbit(cx: &mut Context, arguments: &Arguments) -> Result<Value, Stop> {
-    let offset = parse_offset(&arguments.words[1], 1)?;
-    let Some(new @ 0..=1) = parse_integer(&arguments.words[2]) else {
-        return Err(Stop::error("bit is not an integer or out of range"));
-    };
-    let key = arguments.key()?;
-    let old = cx.string(&key)?.unwrap_or_default();
-    let was_set = bit(&old, offset);
-    let mut value = padded_copy(cx, &old, offset + 1)?;
-    if was_set != (new == 1) || value.len() > old.len() {
-        set_bit(&mut value, offset, new == 1);
-        cx.store_string(&key, value.into(), Lifetime::Keep)?;
-    }
-    Ok(Value::Integer(was_set.into()))
-}
-
-/// `start end BYTE|BIT`. Negative positions count from the end.
-struct Span {
-    start: i64,
-    end: Option<i64>,
-    unit_bits: usize,
-}
-
-impl Span {
-    fn parse(words: &[Bytes]) -> Result<Span, Value> {
-        if words.len() > 3 {
-            return Err(syntax_error());
+impl BitReply {
+    pub(crate) fn of(&self, results: &[OperationResult]) -> Value {
+        match self {
+            BitReply::Bit(bit) => field::numbers(&[*bit], results).remove(0),
+            BitReply::Fields(fields) => Value::Array(field::numbers(fields, results)),
+            BitReply::Count(span) => Value::Integer(span.count(results)),
+            BitReply::Position(span, seeks_set) => Value::Integer(span.find(*seeks_set, results)),
         }
-        let start = words.first().map_or(Ok(0), |word| integer(word))?;
-        let unit_bits = match words.get(2) {
-            Some(unit) if is(unit, "bit") => 1,
-            Some(unit) if !is(unit, "byte") => return Err(syntax_error()),
-            _ => 8,
-        };
-        Ok(Span { start, end: words.get(1).map(|word| integer(word)).transpose()?, unit_bits })
-    }
-
-    fn bits(&self, value: &[u8]) -> Range<usize> {
-        let length = value.len() * 8 / self.unit_bits;
-        let resolve = |at: i64| if at < 0 { (at + length as i64).max(0) } else { at } as usize;
-        let end = (resolve(self.end.unwrap_or(-1)) + 1).min(length);
-        resolve(self.start).min(end) * self.unit_bits..end * self.unit_bits
     }
 }
 
-fn bitcount(cx: &mut Context, arguments: &Arguments) -> Result<Value, Stop> {
-    let span = Span::parse(&arguments.words[1..])?;
-    let value = cx.string(&arguments.key()?)?.unwrap_or_default();
-    if span.end.is_some_and(|end| end < span.start && span.start < 0) {
-        return Ok(Value::Integer(0));
-    }
-    let bits = span.bits(&value);
-    let bytes = bits.start / 8..bits.end.div_ceil(8);
-    cx.charge(bytes.len() / BYTES_PER_UNIT)?;
-    let margins = (bytes.start * 8..bits.start).chain(bits.end..bytes.end * 8);
-    let outside = margins.filter(|offset| bit(&value, *offset)).count();
-    let all: u32 = value[bytes].iter().map(|byte| byte.count_ones()).sum();
-    Ok(Value::Integer(i64::from(all) - outside as i64))
-}
-
-fn bitpos(cx: &mut Context, arguments: &Arguments) -> Result<Value, Stop> {
-    let seeks_set = match integer(&arguments.words[1])? {
-        bit @ 0..=1 => bit == 1,
-        _ => return Err(Stop::error("The bit argument must be 1 or 0.")),
-    };
-    let span = Span::parse(&arguments.words[2..])?;
-    let Some(value) = cx.string(&arguments.key()?)? else {
-        return Ok(Value::Integer(if seeks_set { -1 } else { 0 }));
-    };
-    let bits = span.bits(&value);
-    cx.charge(bits.len() / 8 / BYTES_PER_UNIT)?;
-    let skipped = if seeks_set { 0 } else { 0xff };
-    let found = (bits.start / 8..bits.end.div_ceil(8))
-        .filter(|at| value[*at] != skipped)
-        .flat_map(|at| at * 8..at * 8 + 8)
-        .find(|offset| bits.contains(offset) && bit(&value, *offset) == seeks_set);
-    Ok(Value::Integer(match found {
-        Some(offset) => offset as i64,
-        None if !seeks_set && span.end.is_none() && !bits.is_empty() => bits.end as i64,
-        None => -1,
-    }))
+fn bytes_of(result: &OperationResult) -> &[u8] {
+    if let OperationResult::Value { value, .. } = result { value } else { &[] }
 }
 
 fn bitop(cx: &mut Context, arguments: &Arguments) -> Result<Value, Stop> {

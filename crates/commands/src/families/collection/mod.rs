@@ -74,10 +74,6 @@ pub(super) fn number(number: impl Into<u64>) -> Value {
     Value::Integer(number.into() as i64)
 }
 
-pub(super) fn count_true(results: &[bool]) -> Value {
-    number(results.iter().filter(|result| **result).count() as u64)
-}
-
 pub(super) fn bulk_or_null(bytes: Option<Bytes>) -> Value {
     bytes.map_or(Value::Null, Value::Bulk)
 }

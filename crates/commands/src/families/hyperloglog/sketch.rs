@@ -78,6 +78,12 @@ impl Sketch {
         if let (Sketch::Sparse(_), Sketch::Dense(_)) = (&*self, other) {
             *self = self.to_dense();
         }
+        if let (Sketch::Dense(own), Sketch::Dense(other)) = (&mut *self, other) {
+            for (own, other) in own.as_chunks_mut().0.iter_mut().zip(other.as_chunks().0) {
+                *own = highest_of(*own, *other);
+            }
+            return;
+        }
         other.visit(|index, rank| {
             self.raise(index, rank);
         });
@@ -86,8 +92,10 @@ impl Sketch {
     /// Otmar Ertl's improved estimator, which needs no table of corrections.
     pub(super) fn count(&self) -> i64 {
         let total = REGISTERS as f64;
-        let mut histogram = [0.0; 64];
-        self.visit(|_, rank| histogram[usize::from(rank)] += 1.0);
+        // Most ranks are equal. With one counter for them, each sum would wait for the last one.
+        let mut counts = [[0_u32; 4]; 64];
+        self.visit(|index, rank| counts[usize::from(rank % 64)][index % 4] += 1);
+        let histogram = counts.map(|counts| f64::from(counts.iter().sum::<u32>()));
         let empty = total - histogram[1..].iter().sum::<f64>();
         let saturated = total * tau(1.0 - histogram[RANK_BITS + 1] / total);
         let ranks = histogram[1..=RANK_BITS].iter();
@@ -106,7 +114,11 @@ impl Sketch {
     fn visit(&self, mut visit: impl FnMut(usize, u8)) {
         match self {
             Sketch::Sparse(ranks) => ranks.iter().for_each(|(index, rank)| visit(*index, *rank)),
-            Sketch::Dense(packed) => (0..REGISTERS).for_each(|at| visit(at, unpack(packed, at))),
+            Sketch::Dense(packed) => {
+                for (four, first) in packed.as_chunks::<3>().0.iter().zip((0..).step_by(4)) {
+                    (0..4).for_each(|at| visit(first + at, unpack(four, at)));
+                }
+            }
         }
     }
 
@@ -138,6 +150,19 @@ fn unpack(packed: &[u8], index: usize) -> u8 {
     let at = index / 4 * 3;
     let four = u32::from_le_bytes([packed[at], packed[at + 1], packed[at + 2], 0]);
     (four >> (index % 4 * 6)) as u8 & 0x3f
+}
+
+/// Compares eight registers in two steps. With every other one, each has room for a borrow.
+fn highest_of(own: [u8; 6], other: [u8; 6]) -> [u8; 6] {
+    const ONES: u64 = 1 | 1 << 12 | 1 << 24 | 1 << 36;
+    let word = |[a, b, c, d, e, f]: [u8; 6]| u64::from_le_bytes([a, b, c, d, e, f, 0, 0]);
+    let half = |shift: u32| {
+        let [own, other] = [own, other].map(|six| (word(six) >> shift) & (ONES * 0x3f));
+        let own_is_highest = ((((own | ONES << 6) - other) >> 6) & ONES) * 0x3f;
+        (own & own_is_highest | other & !own_is_highest) << shift
+    };
+    let [six @ .., _, _] = (half(0) | half(6)).to_le_bytes();
+    six
 }
 
 /// A run is `00nnnnnn` or `01nnnnnn nnnnnnnn` for zeros, and `1rrrrrnn` for a rank. Lengths and

@@ -1,13 +1,56 @@
 //! The commands on the arrays in a document.
 
-use super::document::{Document, copy, edit, parse_argument, print};
+use super::document::{Document, Growth, compact_argument, edit, parse_stored, pay_for_text};
 use super::read::describe;
 use super::{Target, count};
 use crate::arguments::{Arguments, integer, is, wrong_arity};
 use crate::{Context, Stop};
 use bytes::Bytes;
 use flotilla_api::redis::Value;
-use flotilla_json::{Layout, Value as Json};
+use flotilla_json::text::{Children, type_name};
+use std::ops::Range;
+
+/// The text of an array, and where its elements begin.
+struct Elements<'a> {
+    text: &'a [u8],
+    starts: Vec<u32>,
+}
+
+impl<'a> Elements<'a> {
+    /// `None` for another type.
+    fn of(cx: &mut Context, text: &'a [u8]) -> Result<Option<Elements<'a>>, Stop> {
+        let [b'[', .., b']'] = text else { return Ok(None) };
+        pay_for_text(cx, text)?;
+        let starts = Children::of(text, 0).map(|element| element.value).collect();
+        Ok(Some(Elements { text, starts }))
+    }
+
+    fn len(&self) -> usize {
+        self.starts.len()
+    }
+
+    /// The text of these elements, with the commas between them.
+    fn text_of(&self, positions: Range<usize>) -> &'a [u8] {
+        if positions.is_empty() {
+            return &[];
+        }
+        let end = self.starts.get(positions.end).map_or(self.text.len(), |next| *next as usize);
+        &self.text[self.starts[positions.start] as usize..end - 1]
+    }
+}
+
+/// An array of the elements in these texts.
+fn array_of(parts: &[&[u8]]) -> Vec<u8> {
+    let mut text = Vec::with_capacity(parts.iter().map(|part| part.len() + 1).sum::<usize>() + 1);
+    text.push(b'[');
+    for part in parts.iter().filter(|part| !part.is_empty()) {
+        text.extend_from_slice(part);
+        text.push(b',');
+    }
+    text.pop_if(|last| *last == b',');
+    text.push(b']');
+    text
+}
 
 pub(super) fn append(cx: &mut Context, arguments: &Arguments) -> Result<Value, Stop> {
     add(cx, arguments, None, &arguments.words[2..])
@@ -24,17 +67,15 @@ fn add(
     index: Option<i64>,
     words: &[Bytes],
 ) -> Result<Value, Stop> {
-    let values = words.iter().map(|word| parse_argument(cx, arguments, word));
-    let values: Vec<Json> = values.collect::<Result<_, _>>()?;
-    edit_arrays(cx, arguments, &arguments.words[1], |cx, elements| {
+    let values = words.iter().map(|word| compact_argument(cx, arguments, word));
+    let added = values.collect::<Result<Vec<_>, _>>()?.join(&b',');
+    edit_arrays(cx, arguments, &arguments.words[1], Growth::Possible, |_, elements| {
         let length = elements.len();
         let position = usize::try_from(index.map_or(length as i64, |at| from_start(at, length)));
         let position = position.ok().filter(|position| *position <= length);
         let position = position.ok_or_else(|| Stop::error("index out of bounds"))?;
-        let copies: Vec<Json> =
-            values.iter().map(|value| copy(cx, value)).collect::<Result<_, _>>()?;
-        elements.splice(position..position, copies);
-        Ok(count(elements.len()))
+        let parts = [elements.text_of(0..position), &added, elements.text_of(position..length)];
+        Ok((count(length + words.len()), array_of(&parts)))
     })
 }
 
@@ -46,24 +87,27 @@ pub(super) fn pop(cx: &mut Context, arguments: &Arguments) -> Result<Value, Stop
         [_, path, index] => (&path[..], integer(index)?),
         _ => return Err(wrong_arity(arguments.name).into()),
     };
-    edit_arrays(cx, arguments, path, |cx, elements| {
-        if elements.is_empty() {
-            return Ok(Value::Null);
+    edit_arrays(cx, arguments, path, Growth::None, |cx, elements| {
+        let length = elements.len();
+        if length == 0 {
+            return Ok((Value::Null, array_of(&[])));
         }
-        let element = elements.remove(nearest(index, elements.len()));
-        print(cx, &element, Layout::COMPACT).map(Value::Bulk)
+        let position = nearest(index, length);
+        let element = elements.text_of(position..position + 1);
+        cx.hold(element.len())?;
+        let rest = [elements.text_of(0..position), elements.text_of(position + 1..length)];
+        Ok((Value::Bulk(Bytes::copy_from_slice(element)), array_of(&rest)))
     })
 }
 
 pub(super) fn trim(cx: &mut Context, arguments: &Arguments) -> Result<Value, Stop> {
     let start = integer(&arguments.words[2])?;
     let stop = integer(&arguments.words[3])?;
-    edit_arrays(cx, arguments, &arguments.words[1], |_, elements| {
+    edit_arrays(cx, arguments, &arguments.words[1], Growth::None, |_, elements| {
         let length = elements.len();
-        elements.truncate(nearest(stop, length) + 1);
-        let start = from_start(start, length).clamp(0, elements.len() as i64);
-        elements.drain(..start as usize);
-        Ok(count(elements.len()))
+        let end = length.min(nearest(stop, length) + 1);
+        let kept = from_start(start, length).clamp(0, end as i64) as usize..end;
+        Ok((count(kept.len()), array_of(&[elements.text_of(kept)])))
     })
 }
 
@@ -77,17 +121,21 @@ pub(super) fn position(cx: &mut Context, arguments: &Arguments) -> Result<Value,
     };
     let target = Target::parse(cx, &arguments.words[1])?;
     let document = Document::open(cx, &arguments.key()?)?.ok_or_else(|| target.missing())?;
-    let wanted = parse_argument(cx, arguments, &arguments.words[2])?;
-    let units = wanted.size().values;
+    let text = compact_argument(cx, arguments, &arguments.words[2])?;
+    let wanted = parse_stored(cx, &text)?;
+    // Only floats and members have several texts: `0.0` equals `-0.0`, and `[1]` equals `[1.0]`.
+    let needs_parsing = matches!(type_name(&text), "number" | "array" | "object");
     describe(cx, &document, &target, "array", |cx, value| {
-        let Json::Array(elements) = value else { return Ok(None) };
+        let Some(elements) = Elements::of(cx, value)? else { return Ok(None) };
         let length = elements.len();
         let end = if stop == 0 { length } else { from_start(stop, length).max(0) as usize };
-        for (position, element) in
-            elements.iter().enumerate().take(end).skip(nearest(start, length))
-        {
-            cx.charge(units)?;
-            if element.type_name() == wanted.type_name() && element.equals(&wanted) {
+        for position in nearest(start, length)..end.min(length) {
+            let element = elements.text_of(position..position + 1);
+            if element == text
+                || (needs_parsing
+                    && type_name(element) == type_name(&text)
+                    && cx.step(|cx| parse_stored(cx, element))?.equals(&wanted))
+            {
                 return Ok(Some(count(position)));
             }
         }
@@ -99,13 +147,12 @@ fn edit_arrays(
     cx: &mut Context,
     arguments: &Arguments,
     path: &[u8],
-    change: impl Fn(&mut Context, &mut Vec<Json>) -> Result<Value, Stop>,
+    growth: Growth,
+    change: impl Fn(&mut Context, Elements) -> Result<(Value, Vec<u8>), Stop>,
 ) -> Result<Value, Stop> {
     let target = Target::parse(cx, path)?;
-    let results = edit(cx, arguments, &target, |cx, value| {
-        let Json::Array(elements) = value else { return Ok(None) };
-        cx.charge(elements.len())?;
-        change(cx, elements).map(Some)
+    let results = edit(cx, arguments, &target, growth, |cx, value| {
+        Elements::of(cx, value)?.map(|elements| change(cx, elements)).transpose()
     })?;
     target.reply(results, "an array")
 }

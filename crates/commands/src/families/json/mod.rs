@@ -7,6 +7,7 @@ mod array;
 mod document;
 mod read;
 mod remove;
+mod rewrite;
 mod scalar;
 mod set;
 #[cfg(test)]
@@ -29,10 +30,10 @@ commands! {
             "Sets values in several documents atomically", Run(set::set_many);
         "json.merge", 4, ONE, [WRITE, DENY_OOM], "key path json",
             "Applies a merge patch (RFC 7396)", Run(set::merge);
-        "json.get", -2, ONE, [READ_ONLY],
+        "json.get", -2, ONE, [READ_ONLY, READS_PART],
             "key [INDENT text] [NEWLINE text] [SPACE text] [path...]",
             "Returns a document, or values in it, as JSON", Run(read::get);
-        "json.mget", -3, Keys::range(1, -2, 1), [READ_ONLY], "key... path",
+        "json.mget", -3, Keys::range(1, -2, 1), [READ_ONLY, READS_PART], "key... path",
             "Returns the values at one path in several documents", Run(read::get_many);
         "json.del", -2, ONE, [WRITE, REMOVE], "key [path]",
             "Deletes values, and the key if nothing remains", Run(remove::delete);
@@ -41,7 +42,7 @@ commands! {
             event: EventRule::Edits("json.del");
         "json.clear", -2, ONE, [WRITE, REMOVE], "key [path]",
             "Empties arrays and objects, and sets numbers to 0", Run(remove::clear);
-        "json.type", -2, ONE, [READ_ONLY], "key [path]",
+        "json.type", -2, ONE, [READ_ONLY, READS_PART], "key [path]",
             "Returns the types of values", Run(read::type_name);
         "json.numincrby", 4, ONE, [WRITE], "key path number",
             "Adds to numbers", Run(|cx, a| scalar::calculate(cx, a, Arithmetic::Add));
@@ -53,29 +54,29 @@ commands! {
             "Negates booleans", Run(scalar::toggle);
         "json.strappend", -3, ONE, [WRITE, DENY_OOM], "key [path] json",
             "Appends to strings", Run(scalar::append);
-        "json.strlen", -2, ONE, [READ_ONLY], "key [path]",
+        "json.strlen", -2, ONE, [READ_ONLY, READS_PART], "key [path]",
             "Returns the lengths of strings in bytes", Run(read::string_length);
         "json.arrappend", -4, ONE, [WRITE, DENY_OOM], "key path json...",
             "Appends to arrays", Run(array::append);
         "json.arrinsert", -5, ONE, [WRITE, DENY_OOM], "key path index json...",
             "Inserts into arrays, before the index", Run(array::insert);
-        "json.arrindex", -4, ONE, [READ_ONLY], "key path json [start [stop]]",
+        "json.arrindex", -4, ONE, [READ_ONLY, READS_PART], "key path json [start [stop]]",
             "Returns the first position of a value in arrays, or -1", Run(array::position);
-        "json.arrlen", -2, ONE, [READ_ONLY], "key [path]",
+        "json.arrlen", -2, ONE, [READ_ONLY, READS_PART], "key [path]",
             "Returns the lengths of arrays", Run(read::array_length);
         "json.arrpop", -2, ONE, [WRITE, POP], "key [path [index]]",
             "Removes and returns an element of arrays, by default the last", Run(array::pop);
         "json.arrtrim", 5, ONE, [WRITE, REMOVE], "key path start stop",
             "Keeps only a range of arrays", Run(array::trim);
-        "json.objkeys", -2, ONE, [READ_ONLY], "key [path]",
+        "json.objkeys", -2, ONE, [READ_ONLY, READS_PART], "key [path]",
             "Returns the names in objects", Run(read::names);
-        "json.objlen", -2, ONE, [READ_ONLY], "key [path]",
+        "json.objlen", -2, ONE, [READ_ONLY, READS_PART], "key [path]",
             "Counts the members of objects", Run(read::object_length);
-        "json.resp", -2, ONE, [READ_ONLY], "key [path]",
+        "json.resp", -2, ONE, [READ_ONLY, READS_PART], "key [path]",
             "Returns values as nested replies", Run(read::as_replies);
         "json.debug", -2, NONE, [CONTAINER], "",
             "Commands that describe a document", Parse(help);
-        "json.debug|memory", -3, Keys::range(2, 2, 1), [READ_ONLY], "key [path]",
+        "json.debug|memory", -3, Keys::range(2, 2, 1), [READ_ONLY, READS_PART], "key [path]",
             "Returns the stored bytes of values, before compression", Run(read::stored_bytes);
         "json.debug|help", 2, NONE, [HELP], "",
             "Lists the subcommands", Parse(help);

@@ -1,6 +1,6 @@
 //! The commands that return or describe the values of a document.
 
-use super::document::{Document, copy, pay_for_copy, print, stored_text};
+use super::document::{Document, add_to_reply, lay_out, parse_stored, pay_for_text};
 use super::scalar::number_reply;
 use super::{Target, count, each_or_null, missing_key, unsupported};
 use crate::arguments::{Arguments, is, syntax_error};
@@ -8,8 +8,8 @@ use crate::error_kind::WRONG_TYPE;
 use crate::{Context, Stop};
 use bytes::Bytes;
 use flotilla_api::redis::{Protocol, Value};
-use flotilla_json::{Layout, Path, Value as Json};
-use flotilla_types::Key;
+use flotilla_json::text::{self, Children};
+use flotilla_json::{Layout, Path, Value as Json, write_name};
 use std::collections::BTreeSet;
 
 pub(super) fn get(cx: &mut Context, arguments: &Arguments) -> Result<Value, Stop> {
@@ -28,16 +28,14 @@ pub(super) fn get(cx: &mut Context, arguments: &Arguments) -> Result<Value, Stop
             path => paths.push(&path[..]),
         }
     }
-    let key = arguments.key()?;
-    let Some(text) = stored_text(cx, &key)? else { return Ok(Value::Null) };
-    if paths.len() > 1 {
-        let document = Document::parse(cx, &key, text)?;
-        let object = by_path(cx, &document, &paths)?;
-        return print(cx, &object, layout).map(Value::Bulk);
-    }
-    let target = Target::parse(cx, paths.pop().unwrap_or(Target::ROOT))?;
-    let found = print_matches(cx, &key, text, &target, layout)?;
-    found.map(Value::Bulk).ok_or_else(|| target.missing())
+    let Some(document) = Document::open(cx, &arguments.key()?)? else { return Ok(Value::Null) };
+    let text = if paths.len() > 1 {
+        by_path(cx, &document, &paths)?
+    } else {
+        let target = Target::parse(cx, paths.pop().unwrap_or(Target::ROOT))?;
+        text_of_matches(cx, &document, &target)?.ok_or_else(|| target.missing())?
+    };
+    lay_out(cx, text, layout).map(Value::Bulk)
 }
 
 /// Like `MGET`, it returns null for a key of another type.
@@ -49,7 +47,7 @@ pub(super) fn get_many(cx: &mut Context, arguments: &Arguments) -> Result<Value,
         let key = arguments.key_of(key)?;
         let found = match cx.get(&key)?.filter(|row| row.tag.is_document()) {
             Some(row) => {
-                cx.step(|cx| print_matches(cx, &key, row.value, &target, Layout::COMPACT))?
+                cx.step(|cx| text_of_matches(cx, &Document::new(&key, row.value), &target))?
             }
             None => None,
         };
@@ -60,50 +58,58 @@ pub(super) fn get_many(cx: &mut Context, arguments: &Arguments) -> Result<Value,
 }
 
 /// `None` if a legacy path has no match.
-fn print_matches(
+fn text_of_matches(
     cx: &mut Context,
-    key: &Key,
-    text: Bytes,
+    document: &Document,
     target: &Target,
-    layout: Layout,
 ) -> Result<Option<Bytes>, Stop> {
-    if target.path.is_root() && layout == Layout::COMPACT {
-        if target.is_legacy() {
-            return Ok(Some(text));
-        }
-        cx.hold(text.len())?;
-        return Ok(Some([b"[", &text[..], b"]"].concat().into()));
+    if target.path.is_root() && target.is_legacy() {
+        return Ok(Some(document.text.clone()));
     }
-    let document = Document::parse(cx, key, text)?;
-    if target.is_legacy() {
-        let first = document.select(cx, &target.path)?.into_iter().next();
-        return first.map(|value| print(cx, value, layout)).transpose();
-    }
-    let matches = copy_matches(cx, &document, target)?;
-    print(cx, &matches, layout).map(Some)
+    let mut text = Vec::new();
+    let is_found = add_matches(cx, &mut text, document, &target.path, target.is_legacy())?;
+    Ok(is_found.then(|| text.into()))
 }
 
 /// An object with a member for each path. One path with `$` makes all members lists.
-fn by_path(cx: &mut Context, document: &Document, paths: &[&[u8]]) -> Result<Json, Stop> {
+fn by_path(cx: &mut Context, document: &Document, paths: &[&[u8]]) -> Result<Bytes, Stop> {
     let are_legacy = paths.iter().all(|path| Path::is_legacy_text(path));
     let mut seen = BTreeSet::new();
-    let mut members = Vec::new();
+    let mut text = Vec::new();
     for path in paths.iter().filter(|path| seen.insert(**path)) {
         let target = Target::parse(cx, path)?;
-        let value = if are_legacy {
-            let first = document.select(cx, &target.path)?.into_iter().next();
-            copy(cx, first.ok_or_else(|| target.missing())?)?
-        } else {
-            copy_matches(cx, document, &target)?
-        };
-        members.push((String::from_utf8_lossy(target.text).into_owned(), value));
+        text.push(if text.is_empty() { b'{' } else { b',' });
+        write_name(&String::from_utf8_lossy(path), &mut text);
+        if !add_matches(cx, &mut text, document, &target.path, are_legacy)? {
+            return Err(target.missing());
+        }
     }
-    Ok(Json::Object(members))
+    text.push(b'}');
+    Ok(text.into())
 }
 
-fn copy_matches(cx: &mut Context, document: &Document, target: &Target) -> Result<Json, Stop> {
-    let matches = document.select(cx, &target.path)?;
-    matches.into_iter().map(|value| copy(cx, value)).collect::<Result<_, _>>().map(Json::Array)
+/// Adds a list of all matches, or only the first one. Returns whether it has added anything.
+fn add_matches(
+    cx: &mut Context,
+    text: &mut Vec<u8>,
+    document: &Document,
+    path: &Path,
+    only_first: bool,
+) -> Result<bool, Stop> {
+    let matches = document.select(cx, path)?;
+    if only_first {
+        let Some(first) = matches.first() else { return Ok(false) };
+        return add_to_reply(cx, text, document.at(first)).map(|()| true);
+    }
+    text.reserve(matches.first().map_or(0, |first| first.value.len()) + 2);
+    text.push(b'[');
+    for found in &matches {
+        add_to_reply(cx, text, document.at(found))?;
+        text.push(b',');
+    }
+    text.pop_if(|last| *last == b',');
+    text.push(b']');
+    Ok(true)
 }
 
 /// The reply to a question about the matches. `property` returns `None` for a value that is not
@@ -113,16 +119,16 @@ pub(super) fn describe(
     document: &Document,
     target: &Target,
     kind: &str,
-    property: impl Fn(&mut Context, &Json) -> Result<Option<Value>, Stop>,
+    property: impl Fn(&mut Context, &[u8]) -> Result<Option<Value>, Stop>,
 ) -> Result<Value, Stop> {
     let matches = document.select(cx, &target.path)?;
     if !target.is_legacy() {
-        let results = matches.into_iter().map(|value| property(cx, value));
+        let results = matches.iter().map(|found| property(cx, document.at(found)));
         return results.collect::<Result<Vec<_>, _>>().map(each_or_null);
     }
-    let first = matches.first().ok_or_else(|| target.missing())?;
+    let first = document.at(matches.first().ok_or_else(|| target.missing())?);
     property(cx, first)?.ok_or_else(|| {
-        let found = first.type_name();
+        let found = text::type_name(first);
         let text = format!("wrong type of path value - expected {kind} but found {found}");
         Value::Error(format!("{WRONG_TYPE} {text}")).into()
     })
@@ -147,7 +153,7 @@ impl Question {
         self,
         cx: &mut Context,
         arguments: &Arguments,
-        property: impl Fn(&mut Context, &Json) -> Result<Option<Value>, Stop>,
+        property: impl Fn(&mut Context, &[u8]) -> Result<Option<Value>, Stop>,
     ) -> Result<Value, Stop> {
         let document = Document::open(cx, &arguments.key()?)?;
         let target = Target::optional(cx, arguments)?;
@@ -161,52 +167,65 @@ impl Question {
 
 pub(super) fn type_name(cx: &mut Context, arguments: &Arguments) -> Result<Value, Stop> {
     let question = Question { kind: "", without_key: |_| Ok(Value::Null), allows_no_match: true };
-    let reply = question.ask(cx, arguments, |_, value| Ok(Some(Value::bulk(value.type_name()))))?;
+    let reply =
+        question.ask(cx, arguments, |_, value| Ok(Some(Value::bulk(text::type_name(value)))))?;
     Ok(if cx.protocol() == Protocol::Resp3 { Value::Array(vec![reply]) } else { reply })
 }
 
 pub(super) fn string_length(cx: &mut Context, arguments: &Arguments) -> Result<Value, Stop> {
-    Question::about("string").ask(cx, arguments, |_, value| {
-        Ok(if let Json::String(text) = value { Some(count(text.len())) } else { None })
+    Question::about("string").ask(cx, arguments, |cx, value| {
+        if !value.starts_with(b"\"") {
+            return Ok(None);
+        }
+        cx.step(|cx| parse_stored(cx, value)).map(|text| Some(count(text.size().string_bytes)))
     })
 }
 
 pub(super) fn array_length(cx: &mut Context, arguments: &Arguments) -> Result<Value, Stop> {
-    Question::about("array").ask(cx, arguments, |_, value| {
-        Ok(if let Json::Array(elements) = value { Some(count(elements.len())) } else { None })
-    })
+    Question::about("array").ask(cx, arguments, |cx, value| count_children(cx, value, b'['))
 }
 
 pub(super) fn object_length(cx: &mut Context, arguments: &Arguments) -> Result<Value, Stop> {
     Question { allows_no_match: true, ..Question::about("object") }.ask(
         cx,
         arguments,
-        |_, value| {
-            Ok(if let Json::Object(members) = value { Some(count(members.len())) } else { None })
-        },
+        |cx, value| count_children(cx, value, b'{'),
     )
+}
+
+/// `None` unless the value begins with this bracket.
+fn count_children(cx: &mut Context, value: &[u8], bracket: u8) -> Result<Option<Value>, Stop> {
+    pay_for_text(cx, value)?;
+    Ok(value.starts_with(&[bracket]).then(|| count(Children::of(value, 0).count())))
 }
 
 pub(super) fn names(cx: &mut Context, arguments: &Arguments) -> Result<Value, Stop> {
     let question = Question { allows_no_match: true, ..Question::about("object") };
     question.ask(cx, arguments, |cx, value| {
-        let Json::Object(members) = value else { return Ok(None) };
-        cx.hold(members.iter().map(|(name, _)| size_of::<Value>() + name.len()).sum())?;
-        cx.charge(members.len())?;
-        Ok(Some(Value::Array(members.iter().map(|(name, _)| Value::bulk(name)).collect())))
+        if !value.starts_with(b"{") {
+            return Ok(None);
+        }
+        pay_for_text(cx, value)?;
+        let names = Children::of(value, 0).map(|member| {
+            let name = member.name(value).into_owned();
+            cx.hold(2 * size_of::<Value>() + name.len()).map(|()| Value::Bulk(name.into()))
+        });
+        Ok(Some(Value::Array(names.collect::<Result<_, _>>()?)))
     })
 }
 
 pub(super) fn stored_bytes(cx: &mut Context, arguments: &Arguments) -> Result<Value, Stop> {
     let without_key = |is_legacy| Ok(if is_legacy { count(0) } else { Value::Array(Vec::new()) });
-    Question { without_key, ..Question::about("") }.ask(cx, arguments, |cx, value| {
-        cx.step(|cx| print(cx, value, Layout::COMPACT)).map(|text| Some(count(text.len())))
-    })
+    Question { without_key, ..Question::about("") }
+        .ask(cx, arguments, |_, value| Ok(Some(count(value.len()))))
 }
 
 pub(super) fn as_replies(cx: &mut Context, arguments: &Arguments) -> Result<Value, Stop> {
     let question = Question { without_key: |_| Ok(Value::Null), ..Question::about("") };
-    question.ask(cx, arguments, |cx, value| pay_for_copy(cx, value).map(|()| Some(as_reply(value))))
+    question.ask(cx, arguments, |cx, value| {
+        let value = parse_stored(cx, value)?;
+        cx.hold(value.size().memory_bytes()).map(|()| Some(as_reply(&value)))
+    })
 }
 
 fn as_reply(value: &Json) -> Value {

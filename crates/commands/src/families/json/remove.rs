@@ -1,68 +1,63 @@
 //! `JSON.DEL` and `JSON.CLEAR`.
 
-use super::document::{Document, outermost, stored_text};
+use super::document::{Document, Growth, outermost, pay_for_text};
+use super::scalar::number_in;
 use super::{Target, count};
 use crate::arguments::Arguments;
 use crate::{Context, Stop};
 use flotilla_api::redis::Value;
-use flotilla_json::{Number, Value as Json};
-use std::collections::BTreeMap;
 
 pub(super) fn delete(cx: &mut Context, arguments: &Arguments) -> Result<Value, Stop> {
     let key = arguments.key()?;
-    let text = stored_text(cx, &key)?;
+    let document = Document::open(cx, &key)?;
     let path = Target::optional(cx, arguments)?.path;
-    let Some(text) = text else { return Ok(count(0)) };
+    let Some(document) = document else { return Ok(count(0)) };
     if path.is_root() {
         return cx.delete(&key).map(|_| count(1));
     }
-    let mut document = Document::parse(cx, &key, text)?;
-    let locations = outermost(document.locate(cx, &path)?);
-    if locations.is_empty() {
+    let matches = outermost(document.select(cx, &path)?);
+    if matches.is_empty() {
         return Ok(count(0));
     }
-    let mut by_parent: BTreeMap<&[u32], Vec<u32>> = BTreeMap::new();
-    for location in &locations {
-        let (position, parent) = location.split_last().expect("only the root has no parent");
-        by_parent.entry(parent).or_default().push(*position);
-    }
-    // A removal moves the values after it, so inner ones come first.
-    for (parent, positions) in by_parent.into_iter().rev() {
-        match document.at(parent) {
-            Json::Array(elements) => remove_all(elements, &positions),
-            Json::Object(members) => remove_all(members, &positions),
-            _ => unreachable!("a parent is an array or an object"),
+    let old = &document.text[..];
+    pay_for_text(cx, old)?;
+    cx.check_room(old.len())?;
+    let mut text = Vec::with_capacity(old.len());
+    let mut copied = 0;
+    for found in &matches {
+        text.extend_from_slice(&old[copied.min(found.start)..found.start]);
+        copied = found.value.end;
+        if old.get(copied) == Some(&b',') {
+            copied += 1;
+        } else {
+            text.pop_if(|last| *last == b',');
         }
     }
-    if document.root.child(0).is_some() {
-        document.save(cx)?;
-    } else {
+    text.extend_from_slice(&old[copied..]);
+    if matches!(&text[..], b"[]" | b"{}") {
         cx.delete(&key)?;
+    } else {
+        document.save(cx, text.into_boxed_slice().into())?;
     }
-    Ok(count(locations.len()))
+    Ok(count(matches.len()))
 }
 
 pub(super) fn clear(cx: &mut Context, arguments: &Arguments) -> Result<Value, Stop> {
-    let mut document = Document::existing(cx, arguments)?;
+    let document = Document::existing(cx, arguments)?;
     let path = Target::optional(cx, arguments)?.path;
-    let mut cleared = 0;
-    for location in outermost(document.locate(cx, &path)?) {
-        match document.at(&location) {
-            Json::Array(elements) if !elements.is_empty() => elements.clear(),
-            Json::Object(members) if !members.is_empty() => members.clear(),
-            Json::Number(number) if number.to_f64() != 0.0 => *number = Number::Integer(0),
-            _ => continue,
-        }
-        cleared += 1;
-    }
+    let matches = outermost(document.select(cx, &path)?);
+    let (results, text) = document.change(cx, &matches, Growth::None, |_, old| {
+        Ok(match *old {
+            [open @ (b'[' | b'{'), _, .., close] => Some(((), vec![open, close])),
+            _ if number_in(old).is_some_and(|number| number.to_f64() != 0.0) => {
+                Some(((), b"0".to_vec()))
+            }
+            _ => None,
+        })
+    })?;
+    let cleared = results.iter().flatten().count();
     if cleared > 0 {
-        document.save(cx)?;
+        document.save(cx, text)?;
     }
     Ok(count(cleared))
-}
-
-/// `positions` are sorted.
-fn remove_all<T>(items: &mut Vec<T>, positions: &[u32]) {
-    let mut is_kept = (0..).map(|position| positions.binary_search(&position).is_err());
-    items.retain(|_| is_kept.next() == Some(true));
 }

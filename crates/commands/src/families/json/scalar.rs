@@ -1,11 +1,11 @@
 //! The commands that change numbers, booleans and strings in a document.
 
-use super::document::{edit, parse_argument, print};
+use super::document::{Growth, compact_argument, edit, parse_argument, parse_stored};
 use super::{Target, count, each_or_null};
 use crate::arguments::{Arguments, wrong_arity};
 use crate::{Context, Stop};
 use flotilla_api::redis::{Protocol, Value};
-use flotilla_json::{Layout, Number, Value as Json};
+use flotilla_json::{Number, Value as Json};
 
 #[derive(Clone, Copy)]
 pub(super) enum Arithmetic {
@@ -49,12 +49,12 @@ pub(super) fn calculate(
     let Json::Number(operand) = parse_argument(cx, arguments, &arguments.words[2])? else {
         return Err(Stop::error("the operand is not a number"));
     };
-    let results = edit(cx, arguments, &target, |_, value| {
-        let Json::Number(number) = value else { return Ok(None) };
-        *number = arithmetic
-            .apply(*number, operand)
+    let results = edit(cx, arguments, &target, Growth::None, |_, value| {
+        let Some(number) = number_in(value) else { return Ok(None) };
+        let number = arithmetic
+            .apply(number, operand)
             .ok_or_else(|| Stop::error("result is not a number that fits 64 bits"))?;
-        Ok(Some(*number))
+        Ok(Some((number, Json::Number(number).to_text().into())))
     })?;
     if cx.protocol() == Protocol::Resp3 {
         return Ok(each_or_null(results.into_iter().map(|result| result.map(number_reply))));
@@ -64,7 +64,13 @@ pub(super) fn calculate(
     } else {
         Json::Array(results.into_iter().map(|each| each.map_or(Json::Null, Json::Number)).collect())
     };
-    print(cx, &json, Layout::COMPACT).map(Value::Bulk)
+    Ok(Value::Bulk(json.to_text().into()))
+}
+
+/// `None` for the text of another type.
+pub(super) fn number_in(value: &[u8]) -> Option<Number> {
+    let [b'-' | b'0'..=b'9', ..] = value else { return None };
+    if let Ok(Json::Number(number)) = Json::parse(value) { Some(number) } else { None }
 }
 
 pub(super) fn number_reply(number: Number) -> Value {
@@ -77,10 +83,11 @@ pub(super) fn number_reply(number: Number) -> Value {
 
 pub(super) fn toggle(cx: &mut Context, arguments: &Arguments) -> Result<Value, Stop> {
     let target = Target::parse(cx, &arguments.words[1])?;
-    let results = edit(cx, arguments, &target, |_, value| {
-        let Json::Bool(flag) = value else { return Ok(None) };
-        *flag = !*flag;
-        Ok(Some(if target.is_legacy() { Value::bulk(flag) } else { count(usize::from(*flag)) }))
+    let results = edit(cx, arguments, &target, Growth::None, |_, value| {
+        let (b"true" | b"false") = value else { return Ok(None) };
+        let flag = value == b"false";
+        let reply = if target.is_legacy() { Value::bulk(flag) } else { count(flag.into()) };
+        Ok(Some((reply, flag.to_string().into())))
     })?;
     target.reply(results, "a bool")
 }
@@ -92,16 +99,15 @@ pub(super) fn append(cx: &mut Context, arguments: &Arguments) -> Result<Value, S
         _ => return Err(wrong_arity(arguments.name).into()),
     };
     let target = Target::parse(cx, path)?;
-    let Json::String(suffix) = parse_argument(cx, arguments, json)? else {
+    let argument = compact_argument(cx, arguments, json)?;
+    let [b'"', suffix @ ..] = &argument[..] else {
         return Err(Stop::error("the value to append is not a JSON string: put it in quotes"));
     };
-    let results = edit(cx, arguments, &target, |cx, value| {
-        let Json::String(text) = value else { return Ok(None) };
-        cx.hold(suffix.len())?;
-        cx.charge(text.len() / 64)?;
-        text.reserve_exact(suffix.len());
-        text.push_str(&suffix);
-        Ok(Some(count(text.len())))
+    let results = edit(cx, arguments, &target, Growth::None, |cx, value| {
+        let [b'"', .., b'"'] = value else { return Ok(None) };
+        let new = [&value[..value.len() - 1], suffix].concat();
+        let length = cx.step(|cx| parse_stored(cx, &new))?.size().string_bytes;
+        Ok(Some((count(length), new)))
     })?;
     target.reply(results, "a string")
 }

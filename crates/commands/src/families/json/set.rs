@@ -1,14 +1,12 @@
 //! `JSON.SET`, `JSON.MSET` and `JSON.MERGE`: the commands that can create keys and members.
 
-use super::document::{
-    Document, copy, outermost, parse_argument, pay_for_copy, store, stored_text,
-};
+use super::document::{Document, Growth, compact_argument, outermost, parse_stored, store, walk};
 use super::{Target, unsupported};
 use crate::arguments::{Arguments, is, shown, syntax_error, wrong_arity};
 use crate::{Context, Stop};
 use bytes::Bytes;
 use flotilla_api::redis::Value;
-use flotilla_json::{Path, Value as Json};
+use flotilla_json::{Path, write_name};
 use flotilla_types::Lifetime;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -39,7 +37,7 @@ pub(super) fn set_many(cx: &mut Context, arguments: &Arguments) -> Result<Value,
     };
     // Keys of other shards seem absent at first. So one round fetches all before any error.
     for [key, _, _] in triples {
-        stored_text(cx, &arguments.key_of(key)?)?;
+        Document::open(cx, &arguments.key_of(key)?)?;
     }
     for words in triples {
         if !cx.step(|cx| put(cx, arguments, words, Mode::Set))? {
@@ -69,49 +67,47 @@ fn put(
     mode: Mode,
 ) -> Result<bool, Stop> {
     let key = arguments.key_of(key)?;
-    let text = stored_text(cx, &key)?;
+    let document = Document::open(cx, &key)?;
     let path = Target::parse(cx, path)?.path;
-    let value = parse_argument(cx, arguments, json)?;
-    let mut document = match (text, mode) {
+    let value = compact_argument(cx, arguments, json)?;
+    let (document, lifetime) = match (document, mode) {
         (None, Mode::SetIfPresent) => return Ok(false),
-        (None, _) if path.is_root() => {
-            return store(cx, &key, value, Lifetime::Clear).map(|()| true);
-        }
+        (None, _) if path.is_root() => (None, Lifetime::Clear),
         (None, _) => return Err(Stop::error("new objects must be created at the root")),
-        (Some(_), Mode::Set | Mode::SetIfPresent) if path.is_root() => {
-            return store(cx, &key, value, Lifetime::Keep).map(|()| true);
-        }
-        (Some(text), _) => Document::parse(cx, &key, text)?,
+        (Some(_), Mode::Set | Mode::SetIfPresent) if path.is_root() => (None, Lifetime::Keep),
+        (document, _) => (document, Lifetime::Keep),
     };
-    let locations = document.locate(cx, &path)?;
-    match (locations.is_empty(), mode) {
+    let Some(document) = document else {
+        cx.release(value.len());
+        return store(cx, &key, value.into_boxed_slice().into(), lifetime).map(|()| true);
+    };
+    let matches = document.select(cx, &path)?;
+    let growth = if matches!(value[0], b'[' | b'{') { Growth::Possible } else { Growth::None };
+    let (_, text) = match (matches.is_empty(), mode) {
         (true, Mode::SetIfPresent) | (false, Mode::SetIfAbsent) => return Ok(false),
-        (true, _) => return add_member(cx, document, &path, value),
+        (true, _) => return add_member(cx, document, &path, &value),
         (false, Mode::Merge) => {
-            document.change(&locations, |old| {
-                pay_for_copy(cx, &value)?;
-                cx.charge(old.size().values)?;
-                old.merge(&value);
-                Ok(())
-            })?;
+            let patch = parse_stored(cx, &value)?;
+            document.change(cx, &matches, growth, |cx, old| {
+                cx.charge(value.len())?;
+                let mut new = Vec::with_capacity(old.len() + value.len());
+                walk(cx, |work| patch.merge_into(old, &mut new, work))?;
+                Ok(Some(((), new)))
+            })?
         }
-        (false, _) => {
-            let locations = outermost(locations);
-            for location in &locations[1..] {
-                *document.at(location) = copy(cx, &value)?;
-            }
-            *document.at(&locations[0]) = value;
-        }
-    }
-    document.save(cx).map(|()| true)
+        (false, _) => document
+            .change(cx, &outermost(matches), growth, |_, _| Ok(Some(((), value.clone()))))?,
+    };
+    cx.release(value.len());
+    document.save(cx, text).map(|()| true)
 }
 
 /// For a path without a match. Returns false unless its parent is an object.
 fn add_member(
     cx: &mut Context,
-    mut document: Document,
+    document: Document,
     path: &Path,
-    value: Json,
+    value: &[u8],
 ) -> Result<bool, Stop> {
     let Some((parent, name)) = path.split_last_name() else {
         return Err(Stop::error(if path.is_static() {
@@ -120,8 +116,21 @@ fn add_member(
             "wrong static path: only a path of plain names and indexes can add a member"
         }));
     };
-    let Some(location) = document.locate(cx, &parent)?.pop() else { return Ok(false) };
-    let Json::Object(members) = document.at(&location) else { return Ok(false) };
-    members.push((name.to_owned(), value));
-    document.save(cx).map(|()| true)
+    let parents = document.select(cx, &parent)?;
+    let (added, text) = document.change(cx, &parents, Growth::Possible, |_, old| {
+        let [b'{', members @ .., b'}'] = old else { return Ok(None) };
+        let mut new = Vec::with_capacity(old.len() + name.len() + value.len() + 4);
+        new.extend_from_slice(&old[..old.len() - 1]);
+        if !members.is_empty() {
+            new.push(b',');
+        }
+        write_name(name, &mut new);
+        new.extend_from_slice(value);
+        new.push(b'}');
+        Ok(Some(((), new)))
+    })?;
+    if added != [Some(())] {
+        return Ok(false);
+    }
+    document.save(cx, text).map(|()| true)
 }

@@ -65,9 +65,12 @@ fn small_request_cannot_take_much_memory() {
         format!(r#"JSON.MERGE k $[*] "{text}""#),
         format!(r#"JSON.STRAPPEND k $[*] "{text}""#),
         format!(r#"JSON.ARRAPPEND k $[*] "{text}""#),
-        format!("JSON.GET k INDENT {text}"),
-        format!("JSON.GET k $[{}*]", "*,".repeat(100)),
     ] {
-        assert_refused(&mut store, &line, "--memory-bytes");
+        assert_refused(&mut store, &line, "--value-bytes-max");
     }
+    assert_refused(&mut store, &format!("JSON.GET k INDENT {text}"), "--memory-bytes");
+    let repeated = format!("JSON.GET k $[{}*]", "*,".repeat(100));
+    assert_refused(&mut store, &repeated, "5000000 steps");
+    store.limits.memory_bytes_max /= 2;
+    assert_refused(&mut store, &repeated, "--memory-bytes");
 }

@@ -2,9 +2,9 @@
 
 use super::{open, score_or_null};
 use crate::arguments::{Arguments, is, syntax_error};
-use crate::collections::parse_score;
+use crate::collections::{Scored, parse_score};
 use crate::events::EventRule;
-use crate::tree::gather;
+use crate::tree::{ITEM_WORK, MANY_MIN, gather};
 use crate::{Context, Stop};
 use bytes::Bytes;
 use flotilla_api::redis::Value;
@@ -83,15 +83,29 @@ fn run(cx: &mut Context, arguments: &Arguments, mut options: Options) -> Result<
     let mut set = open(cx, arguments)?;
     let mut count = 0;
     let mut last_score = None;
-    gather(members, |(given, member)| {
-        let old = set.score(cx, &member)?;
+    // Returns the score after this pair.
+    let mut decide = |old: Option<f64>, given: f64| {
         last_score = options.new_score(old, given)?;
-        let Some(new) = last_score else { return Ok(()) };
-        if old.is_none_or(|old| options.counts_changed && old != new) {
-            count += 1;
-        }
-        set.update(cx, &member, old, new)
-    })?;
+        let is_counted = |new| old.is_none_or(|old| options.counts_changed && old != new);
+        count += i64::from(last_score.is_some_and(is_counted));
+        Ok::<_, Stop>(last_score.or(old))
+    };
+    if members.len() < MANY_MIN {
+        gather(members, |(given, member)| {
+            let old = set.score(cx, &member)?;
+            decide(old, given)?.map_or(Ok(()), |new| set.update(cx, &member, old, new))
+        })?;
+    } else {
+        cx.charge(ITEM_WORK * members.len())?;
+        members.sort_by(|a, b| a.1.cmp(&b.1));
+        let changes = gather(members.chunk_by(|a, b| a.1 == b.1), |pairs| {
+            let member = pairs[0].1.clone();
+            let old = if set.is_empty() { None } else { set.score(cx, &member)? };
+            let new = pairs.iter().try_fold(old, |score, (given, _)| decide(score, *given))?;
+            Ok(new.map(|score| (Scored { member, score }, old)))
+        })?;
+        set.update_all(cx, changes.into_iter().flatten().collect())?;
+    }
     cx.set_event(EventRule::Edits(if options.is_increment { "zincr" } else { "zadd" }));
     set.save(cx)?;
     Ok(if options.is_increment { score_or_null(last_score) } else { Value::Integer(count) })

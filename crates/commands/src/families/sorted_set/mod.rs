@@ -7,7 +7,7 @@ mod range;
 
 use super::collection::random::{Sample, choose};
 use super::collection::scan::Scan;
-use super::collection::{bulk_or_null, count_true, number, pairs};
+use super::collection::{bulk_or_null, number, pairs};
 use crate::arguments::{Arguments, is, syntax_error, wrong_arity};
 use crate::blocking::{Awaited, Timeout, Wait};
 use crate::collections::Combination::{Difference, Intersection, Union};
@@ -155,9 +155,9 @@ fn score_or_null(score: Option<f64>) -> Value {
 
 fn remove(cx: &mut Context, arguments: &Arguments) -> Result<Value, Stop> {
     let mut set = open(cx, arguments)?;
-    let removed = gather(&arguments.words[1..], |member| set.remove(cx, member))?;
+    let removed = set.remove_all(cx, &arguments.words[1..])?;
     set.save(cx)?;
-    Ok(count_true(&removed))
+    Ok(number(removed))
 }
 
 fn scores(cx: &mut Context, arguments: &Arguments) -> Result<Value, Stop> {

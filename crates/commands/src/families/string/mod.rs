@@ -7,7 +7,7 @@ mod msetex;
 use super::expiry::Unit::{Millis, Seconds};
 use super::expiry::{Unit, persist, set_deadline};
 use crate::Parsed::SetIfAbsent;
-use crate::arguments::{Arguments, ParseResult, integer, is, plan, syntax_error};
+use crate::arguments::{Arguments, ParseResult, integer, is, plan, plan_of_parts, syntax_error};
 use crate::events::EventRule;
 use crate::plan::refusal_reply;
 use crate::table::{ALL, NONE, ONE, PAIRS, commands};
@@ -16,7 +16,9 @@ use bytes::Bytes;
 use comparison::Comparison;
 use flotilla_api::redis::Value;
 use flotilla_types::Operation::{Get, Head, Write};
-use flotilla_types::{Change, Condition, Edit, Key, Mutation, Operation, Ttl, WriteRefusal};
+use flotilla_types::{
+    ByteRange, Change, Condition, Edit, Key, Mutation, Operation, Ttl, WriteRefusal,
+};
 
 commands! {
     "string" {
@@ -237,10 +239,12 @@ pub(super) fn delete(key: Key) -> Operation {
 }
 
 fn getrange(arguments: &Arguments) -> ParseResult {
-    plan(
-        vec![Get(arguments.key()?)],
-        Shape::Range(integer(&arguments.words[1])?, integer(&arguments.words[2])?),
-    )
+    let key = arguments.key()?;
+    let (first, last) = (integer(&arguments.words[1])?, integer(&arguments.words[2])?);
+    // Both would move to the first byte.
+    let first = if last < first && first < 0 { i64::MAX } else { first };
+    let range = Operation::Range(Box::new(ByteRange { key, first, last }));
+    plan_of_parts(arguments, vec![range], Shape::Range)
 }
 
 fn setrange(arguments: &Arguments) -> ParseResult {

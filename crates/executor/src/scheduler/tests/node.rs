@@ -335,7 +335,7 @@ impl State {
 
     fn execute(&mut self, request: &Request) -> Reply {
         let value = |found: Option<&Stored>| match found.cloned() {
-            Some(Stored { head: KeyHead { version, tag, deadline, .. }, value }) => {
+            Some(Stored { head: KeyHead { version, tag, deadline, .. }, value, .. }) => {
                 Reply::Value { version, tag, value, expires_at: deadline }
             }
             None => Reply::Absent,
@@ -419,7 +419,7 @@ impl State {
             return OperationResult::Written(self.write(mutation));
         }
         self.fetched_rows += usize::from(operation.is_get());
-        let Some(Stored { head, value }) = self.rows.get(operation.key()).cloned() else {
+        let Some(Stored { head, value, .. }) = self.rows.get(operation.key()).cloned() else {
             return OperationResult::Absent;
         };
         let KeyHead { version, tag, value_bytes, deadline: expires_at, .. } = head;
@@ -432,7 +432,7 @@ impl State {
     /// Pages have at most three items.
     fn scan(&mut self, scan: &ScanRequest) -> ScanPage {
         let rows = self.rows.iter().filter(|(key, _)| scan.range.has_key(key)).take(3);
-        let item = |(key, Stored { head, value }): (&Key, &Stored)| ScanItem {
+        let item = |(key, Stored { head, value, .. }): (&Key, &Stored)| ScanItem {
             key: key.clone(),
             version: head.version,
             tag: head.tag,

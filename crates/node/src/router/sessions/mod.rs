@@ -141,7 +141,12 @@ impl Sessions {
                 self.handle_refusal(write, failure, cx, turn);
             }
             reply => {
-                if let Some(write) = session.close(number, reply.value_bytes(), now) {
+                let write = if reply.shows_no_effect() {
+                    session.close_without_effect(number)
+                } else {
+                    session.close(number, reply.value_bytes(), now)
+                };
+                if let Some(write) = write {
                     turn.answer(write.client.to, reply);
                 }
             }

@@ -66,15 +66,21 @@ impl Session {
 
     /// The outcome of the attempt is known. `None` if its client has an answer already.
     pub(super) fn close(&mut self, number: u64, bytes: usize, now: Instant) -> Option<Box<Write>> {
-        self.doubtful.remove(&number);
-        self.unsent_cancellations.remove(&number);
-        let write = self.open.remove(&number);
+        let write = self.close_without_effect(number);
         // A large result must not wait for the next ticket either.
         if self.done() < number || bytes > HELD_BYTES_MAX {
             self.held_bytes += RESULT_BYTES + bytes;
         }
         self.release_at = Some(now + RELEASE_DELAY);
         write
+    }
+
+    /// Like [`Session::close`]. If the shard has kept this small result at all, the next ticket or
+    /// a sweep drops it, so that a write without an effect causes no entry.
+    pub(super) fn close_without_effect(&mut self, number: u64) -> Option<Box<Write>> {
+        self.doubtful.remove(&number);
+        self.unsent_cancellations.remove(&number);
+        self.open.remove(&number)
     }
 
     pub(super) fn note_doubt(&mut self, number: u64, failure: Failure) {

@@ -312,7 +312,7 @@ fn read_keys(request: &Request) -> impl Iterator<Item = &Key> {
     let of_transaction = request.transaction().into_iter().flat_map(|transaction| {
         let reads = transaction
             .operations()
-            .filter(|one| matches!(one, Operation::Get(_) | Operation::Head(_)));
+            .filter(|one| one.is_get() || matches!(one, Operation::Head(_)));
         transaction.checks.iter().map(|check| &check.key).chain(reads.map(Operation::key))
     });
     request.get_keys().iter().chain(of_transaction)

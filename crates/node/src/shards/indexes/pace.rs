@@ -3,7 +3,7 @@
 use crate::shards::replica::Replica;
 use flotilla_protocol::request::Request;
 use flotilla_types::index::{IndexStage, IndexUpdate, Indexes, KEY_COST, LAG_COST_MAX, ShardIndex};
-use flotilla_types::{Change, DatabaseSet, Edit, Instant, LogIndex, Mutation};
+use flotilla_types::{DatabaseSet, Edit, Instant, LogIndex, Mutation};
 use std::mem;
 use std::time::Duration;
 
@@ -158,10 +158,7 @@ impl Indexer {
 
 /// Whether it stores a hash or a document.
 fn stores(write: &Mutation) -> bool {
-    match &write.change {
-        Change::Edit(edit) => matches!(**edit, Edit::Store { .. } | Edit::Patch { .. }),
-        _ => false,
-    }
+    write.as_edit().and_then(Edit::lifetime).is_some()
 }
 
 /// Whether the request stores a key of an index that lags by more than `cost_max`.
@@ -264,7 +261,7 @@ mod tests {
         assert!(waits(Mutation::edit(key("doc:1"), document()), 101));
         assert!(!waits(Mutation::edit(key("doc:1"), document()), 100));
         assert!(!waits(Mutation::edit(key("other"), document()), 101));
-        assert!(!waits(Mutation::new(key("doc:1"), Change::Delete), 101));
+        assert!(!waits(Mutation::new(key("doc:1"), flotilla_types::Change::Delete), 101));
         assert!(!waits(Mutation::put(key("doc:1"), "a string"), 101));
     }
 

@@ -18,6 +18,7 @@ use std::collections::VecDeque;
 
 /// The space for writes that a shard keeps after a burst.
 const IDLE_CAPACITY: usize = 64;
+const SEARCHED_KEYS_MAX: usize = 256;
 
 /// A request that waits for a leadership check, for the apply thread or for locks.
 #[derive(Clone, Debug)]
@@ -137,6 +138,14 @@ impl Clients {
 
     pub(crate) fn pending_keys(&self) -> impl Iterator<Item = &Key> {
         self.pending.iter().flat_map(|write| write.request.keys())
+    }
+
+    /// Also true if more than [`SEARCHED_KEYS_MAX`] keys are pending.
+    pub(super) fn may_have_pending(&self, keys: &[Key]) -> bool {
+        let keys = TouchedKeys::of(keys);
+        let mut pending = self.pending_keys();
+        let mut searched = pending.by_ref().take(SEARCHED_KEYS_MAX);
+        searched.any(|key| keys.may_contain(KeyBit::of(key))) || pending.next().is_some()
     }
 
     /// The last proposed entry that may change one of the keys, or 0.

@@ -5,13 +5,13 @@
 
 use flotilla_protocol::home::HomeOfKeys;
 use flotilla_protocol::migration::PageRequest;
-use flotilla_protocol::request::Request;
+use flotilla_protocol::request::{Reply, Request};
 use flotilla_protocol::search::SearchRead;
 use flotilla_protocol::terms::ReservationId;
 use flotilla_protocol::transaction::{Part, Prepare, ShardRead, ShardWrite};
 use flotilla_protocol::watch::WatchRequest;
 use flotilla_state_machine::{MutationBatch, PageJob};
-use flotilla_types::{Key, Operation, Slots, Timestamp};
+use flotilla_types::{Key, Operation, Slots, Term, Timestamp};
 use std::ops::Deref;
 use std::sync::Arc;
 
@@ -47,6 +47,15 @@ pub(crate) enum ShardRequest {
     Write(WriteRequest),
     Read(ReadRequest),
     Reserve(ReserveRequest),
+    /// A write without an effect. It has passed the locks, and waits only for a leadership check.
+    NoEffect(WriteRequest, Box<FoundReply>),
+}
+
+/// It holds if the replica is confirmed as the leader of this term.
+#[derive(Clone, Debug)]
+pub(crate) struct FoundReply {
+    pub(super) reply: Reply,
+    pub(super) term: Term,
 }
 
 /// It becomes a part of a log entry.
@@ -123,6 +132,7 @@ impl ShardRequest {
     pub(crate) fn into_request(self) -> Request {
         let (ShardRequest::Write(WriteRequest(request))
         | ShardRequest::Read(ReadRequest(request))
+        | ShardRequest::NoEffect(WriteRequest(request), _)
         | ShardRequest::Reserve(ReserveRequest(request))) = self;
         request
     }
@@ -135,6 +145,7 @@ impl Deref for ShardRequest {
     fn deref(&self) -> &Request {
         let (ShardRequest::Write(WriteRequest(request))
         | ShardRequest::Read(ReadRequest(request))
+        | ShardRequest::NoEffect(WriteRequest(request), _)
         | ShardRequest::Reserve(ReserveRequest(request))) = self;
         request
     }

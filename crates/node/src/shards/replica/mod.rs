@@ -10,6 +10,7 @@ mod for_tests;
 pub(crate) mod kinds;
 pub(crate) mod leader;
 pub(crate) mod load;
+mod no_effect;
 mod ownership;
 mod requests;
 mod search;

@@ -2,6 +2,7 @@
 
 use super::Replica;
 use crate::shards::replica::clients::Waiting;
+use crate::shards::replica::kinds::{FoundReply, ShardRequest};
 use crate::shards::replica::waiting::Wake;
 use crate::shards::requests::lag::lag_ms;
 use crate::shards::requests::scan::ScanParts;
@@ -49,6 +50,18 @@ impl Replica {
         cx: &Context,
         turn: &mut Turn,
     ) {
+        let read = match read {
+            Waiting::Request(waiter, ShardRequest::NoEffect(write, found)) => {
+                let FoundReply { reply, term } = *found;
+                // Another leader may have written the keys in between.
+                if term != self.group.term() {
+                    return turn.route(self.key.group, waiter, write.into_request());
+                }
+                turn.stats.writes_without_effect += 1;
+                return turn.answer(waiter.to, reply);
+            }
+            read => read,
+        };
         if self.applied.index() < index
             && let Waiting::Request(_, request) = &read
             && let keys @ [_, ..] = request.get_keys()

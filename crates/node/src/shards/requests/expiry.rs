@@ -240,6 +240,7 @@ impl Replica {
         }
         let time = self.time(cx);
         let mut batch = MutationBatch::default();
+        batch.set_format_level(cx.control.format_level);
         batch.set_limit_factor(self.entry_limit_factor(cx));
         let Some(leader) = &mut self.leader else { return };
         for key in keys {

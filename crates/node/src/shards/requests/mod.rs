@@ -157,6 +157,14 @@ impl Shards {
                 }
                 None => {
                     let write = Waiting::Request(waiter, ShardRequest::Write(write));
+                    let write = replica.look_at_write(write, &mut self.scans, cx);
+                    if matches!(write, Waiting::Request(_, ShardRequest::NoEffect(..))) {
+                        planted_bug!(cx, NoEffectNotConfirmed, {
+                            let commit = replica.group.commit();
+                            return replica.read_at(commit, write, &mut self.scans, cx, turn);
+                        });
+                        return self.confirm_read(group, write, confirmed_by, cx, turn);
+                    }
                     replica.admit(write, &mut self.scans, cx, turn);
                     self.replicas.mark_dirty(group);
                 }
@@ -171,13 +179,7 @@ impl Shards {
                         return turn.answer(waiter.to, Reply::Shard(state));
                     }
                 });
-                let read = Waiting::Request(waiter, read);
-                if replica.is_confirmed_by(confirmed_by, cx) && replica.may_serve_reads(cx) {
-                    replica.read_at(replica.group.commit(), read, &mut self.scans, cx, turn);
-                } else {
-                    replica.clients.add_read(read);
-                    self.reads.note_waiting(group);
-                }
+                self.confirm_read(group, Waiting::Request(waiter, read), confirmed_by, cx, turn);
             }
             Arrival::Search(read) => {
                 self.indexing.note_search(read.search(), replica);
@@ -209,6 +211,24 @@ impl Shards {
                 let detail = "a shard does not serve such requests";
                 turn.refuse(waiter.to, FailureReason::NotLeader, detail);
             }
+        }
+    }
+
+    #[inline]
+    fn confirm_read(
+        &mut self,
+        group: GroupId,
+        read: Waiting,
+        forwarder: Option<(NodeId, Term)>,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
+        let replica = self.replicas.get_mut(&group).expect("the caller has found it");
+        if replica.is_confirmed_by(forwarder, cx) && replica.may_serve_reads(cx) {
+            replica.read_at(replica.group.commit(), read, &mut self.scans, cx, turn);
+        } else {
+            replica.clients.add_read(read);
+            self.reads.note_waiting(group);
         }
     }
 

@@ -62,6 +62,7 @@ impl Shards {
             // The room may depend on the first write.
             return true;
         }
+        self.write_batch.mutations.set_format_level(cx.control.format_level);
         self.write_batch.mutations.set_rewrite_limit(rewrite_limit(cx));
         self.write_batch.mutations.set_limit_factor(replica.entry_limit_factor(cx));
         replica.group.set_limit_factor(replica.limit_factor(cx));

@@ -39,6 +39,27 @@ fn random_key(rng: &mut Rng) -> Vec<u8> {
     key
 }
 
+fn create(key: &[u8], value: &[u8], batch: &mut WriteBatch) {
+    let mut builder = memtable::RowBuilder::default();
+    builder.begin().extend_from_slice(&[key, value].concat());
+    builder.create(key.len(), batch);
+}
+
+#[test]
+fn views_do_not_pass_rows_that_came_and_went() {
+    let store = RecentStore::new(SimulatedStore::new());
+    let keys = || (0..1_000_u32).map(u32::to_be_bytes);
+    let mut batch = WriteBatch::default();
+    keys().for_each(|key| create(&key, b"v", &mut batch));
+    store.write(batch).expect("no faults");
+    let earlier = store.view().expect("no faults");
+    let mut batch = WriteBatch::default();
+    keys().skip(1).for_each(|key| batch.delete(key.to_vec().into()));
+    store.write(batch).expect("no faults");
+    assert_eq!(store.view().expect("no faults").layers[0].rows().count(), 1);
+    assert_eq!(rows(&earlier, &[], &[1], usize::MAX, false).len(), 1_000);
+}
+
 /// Compares the store with a map, also during checkpoints and after crashes.
 #[test]
 fn store_equals_a_map() {
@@ -80,8 +101,12 @@ fn store_equals_a_map() {
                             model.remove(&key);
                             batch.delete(key.into());
                         } else {
-                            model.insert(key.clone(), value.clone());
-                            batch.put(key.into(), value.into());
+                            let is_new = model.insert(key.clone(), value.clone()).is_none();
+                            if is_new && rng.chance(3, 4) {
+                                create(&key, &value, &mut batch);
+                            } else {
+                                batch.put(key.into(), value.into());
+                            }
                         }
                     }
                     store.write(batch).expect("no faults");

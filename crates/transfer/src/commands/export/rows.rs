@@ -86,7 +86,7 @@ fn describe(error: BlockError) -> anyhow::Error {
 impl Source for Rows {
     fn row(&self, _key: &Key) -> Found {
         let KeyChange { version, tag, value, .. } = self.head.clone();
-        Found::Present(Stored { head: KeyHead::of_value(version, tag, &value, None), value })
+        Found::Present(Stored::new(KeyHead::of_value(version, tag, &value, None), value))
     }
 
     fn page(&self, key: &Key, is_valid: &dyn Fn(&[u8]) -> bool) -> Option<Bytes> {

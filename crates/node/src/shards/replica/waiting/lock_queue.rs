@@ -302,6 +302,20 @@ impl WaitingRequests {
         }
     }
 
+    /// Whether a write would neither wait nor be refused, and no transaction has one of its keys.
+    pub(in crate::shards::replica) fn could_run(
+        &self,
+        write: &Waiting,
+        shard: &Serving,
+        cx: &Context,
+    ) -> bool {
+        let Waiting::Request(_, request) = write else { return false };
+        self.find_obstacle(write, Place::LAST, &mut None, shard, cx).is_none()
+            && request.keys().all(|key| self.locks.holder(key).is_none())
+            && shard.has_slots_of(request, cx)
+            && !shard.applied.is_restoring()
+    }
+
     /// A full queue must not keep a migration from ending.
     fn has_space_for(&self, waiting: &Waiting, shard: &Serving, cx: &Context) -> bool {
         let is_full = self.queue.len() >= shard.limit_factor(cx).times(WAITING_MAX);
@@ -625,6 +639,7 @@ impl WaitingRequests {
                 self.grant_reservation(waiter.to, &reserve, place.0, shard, cx, turn)
             }
             ShardRequest::Write(write) => self.run_write(waiter, write, shard, cx, turn),
+            ShardRequest::NoEffect(..) => unreachable!("`Replica::read_at` answers it"),
         }
     }
 

@@ -102,7 +102,7 @@ pub(super) fn rank_in_one_shard(
     let row = |(name, record): (&String, &Record)| {
         let value = record.to_json();
         let head = KeyHead::of_value(Version(1), Tag::of(ValueType::Json), value.as_bytes(), None);
-        (key(name), Stored { head, value: value.into() })
+        (key(name), Stored::new(head, value.into()))
     };
     let task = Task {
         edition,
