@@ -93,6 +93,7 @@ pub async fn run(context: &RunContext, nodes: Nodes, fault: Fault) -> anyhow::Re
     for spec in &mut specs {
         spec.flags.extend(flags(&["--log-level", "info"]));
         options.set_threads(spec);
+        spec.environment.extend(crate::slow_disk::calls::environment(context)?);
     }
     specs[0].flags.extend(options.shards.map(|shards| format!("--shards={shards}").into()));
     let disks = if nodes == Nodes::Disks {

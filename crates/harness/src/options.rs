@@ -86,7 +86,7 @@ pub struct Options {
     #[arg(long, value_parser = parse_duration, default_value = "1ms")]
     pub disk_delay: Duration,
     /// Each sync takes at least this time (`compare-types`, `compare-builds`, `compare-lasting`,
-    /// `compare-sizes`).
+    /// `compare-sizes`, and runs with faults).
     #[arg(long, value_parser = parse_duration)]
     pub sync_time: Option<Duration>,
     /// Flotilla gets each load so long before its first round (`compare-types`, `compare-builds`).
@@ -96,8 +96,8 @@ pub struct Options {
     /// `valkey-primaries` shares it with two replicas. Needs root.
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..))]
     pub cpu_percent: Option<u8>,
-    /// The other stores (`compare-types`, `compare-etcd`). `tag-search`, `indexed-writes` and
-    /// `vector-search` take only `kvrocks`.
+    /// The other stores (`compare-types`, `compare-etcd`, `wide`). `tag-search`, `indexed-writes`
+    /// and `vector-search` take only `kvrocks`.
     #[arg(long, value_enum, value_delimiter = ',', action = clap::ArgAction::Set)]
     pub stores: Vec<OtherStore>,
     /// Leave out the comparison with Faiss (`vector-search`).
@@ -215,7 +215,7 @@ pub struct Options {
     /// Can be repeated.
     #[arg(long, value_name = "FILE")]
     pub other: Vec<PathBuf>,
-    /// Run only these libraries, loads or cases. For `large-commands`: sections or commands.
+    /// Run only these libraries, loads, sections or cases. For `large-commands`, also commands.
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     pub only: Vec<String>,
     /// Only these faults, in turn, such as kill,packet-loss (`soak`).
@@ -227,7 +227,7 @@ pub struct Options {
     /// The programs that use Redis libraries. The default is crates/harness/apps.
     #[arg(long, value_name = "DIR")]
     pub apps: Option<PathBuf>,
-    /// Members of the sorted set (`compare-types`, `large-set`).
+    /// Members of the sorted set (`compare-types`, `large-set`), or the usual size (`wide`).
     #[arg(long, default_value_t = 1_000_000)]
     pub members: u64,
     /// Up to this many cases of a section share the clients, to save time (`large-commands`).

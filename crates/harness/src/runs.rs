@@ -21,7 +21,7 @@ use crate::scenario::limits::{
 use crate::scenario::{
     apps, bulk, cold, compare_etcd, compare_redis, compare_types, costs, dashboard, idle,
     large_set, logins, many_keys, mass_expiry, pairs, pressure, redis_pressure, scan, search, size,
-    starts, watchers,
+    starts, watchers, wide,
 };
 use anyhow::bail;
 use clap::Parser;
@@ -298,6 +298,13 @@ pub const RUNS: &[Run] = &[
                 servers)",
         options: "--rounds 3 --duration 4s --keys 10000 --stores valkey-replicas,kvrocks,valkey",
         kind: Custom(|context, report| Box::pin(compare_types::run(context, report))),
+    },
+    Run {
+        name: "wide",
+        about: "the CPU time of every command at two sizes, beside Valkey and Kvrocks (their \
+                servers)",
+        options: "--nodes 1 --rounds 3 --duration 30ms --members 1000 --stores valkey,kvrocks",
+        kind: Custom(|context, report| Box::pin(wide::run(context, report))),
     },
     Run {
         name: "compare-builds",

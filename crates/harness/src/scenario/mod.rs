@@ -26,3 +26,4 @@ pub mod search;
 pub mod size;
 pub mod starts;
 pub mod watchers;
+pub mod wide;

@@ -162,3 +162,9 @@ fn woken_pops_and_cold_pages() {
         "linear-work --keys 1000 --nodes 1 --clients 4 --only woken-pop,cold-pages",
     );
 }
+
+#[test]
+#[ignore = "needs valkey-server"]
+fn wide() {
+    expect_no_faults("wide --only hyperloglog --rounds 1 --duration 1ms --stores valkey");
+}

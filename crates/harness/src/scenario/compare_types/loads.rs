@@ -125,6 +125,7 @@ pub(super) const LOADS: &[Load] = &[
         ),
         targets: &[(PREVIOUS, 0.95)],
     },
+    Load { name: "incr", work: Commands(Data::None, &["INCR visits"]), targets: &[] },
     Load { name: "lpush", work: Commands(Data::None, &["LPUSH pushed $value"]), targets: &[] },
     Load { name: "publish", work: Commands(Data::None, &["PUBLISH news $value"]), targets: &[] },
     Load {
