@@ -48,7 +48,8 @@ pub fn planted(fault: PlantedFault) -> (Family, &'static str) {
     use PlantedFault::*;
     match fault {
         AcknowledgeBeforeSync => (Family::PowerCuts, durability::PROPERTY),
-        SyncReportedOutOfOrder | FailedSyncMissed => (Family::PowerCuts, "recovery"),
+        SyncReportedOutOfOrder => (Family::PowerCuts, "recovery"),
+        FailedSyncMissed => (Family::PowerCuts, convergence::PROPERTY),
         NoEffectNotConfirmed | NoEffectIgnoresUnapplied => {
             (Family::Reads, linearizability::PROPERTY)
         }
