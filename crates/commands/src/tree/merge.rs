@@ -66,8 +66,8 @@ impl<S: Sink> Merge<'_, S> {
         }
     }
 
-    /// Goes on after a missing page, so that one round fetches those of all keys. An entry needs
-    /// its page only if its prefix matches, and then the keys are probably equal.
+    /// Continues after a missing page, so that one round fetches the pages of all keys. An entry
+    /// needs its page only if its prefix matches, and then the keys are probably equal.
     fn compare(&mut self, entry: &Entry, level: u8, key: &[u8]) -> Result<Ordering, Stop> {
         match compare(self.splice.sink, entry, level, key) {
             Err(Stop::Missing) => {

@@ -114,7 +114,7 @@ impl RowBuilder {
         self.finish(key_bytes, batch);
     }
 
-    /// Like [`RowBuilder::put`], if the caller has read that there is no such row.
+    /// Like [`RowBuilder::put`], for a row that a lookup has found absent.
     pub fn create(&mut self, key_bytes: usize, batch: &mut WriteBatch) {
         self.0[0] = HAS_VALUE | IS_NEW;
         self.finish(key_bytes, batch);
