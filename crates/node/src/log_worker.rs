@@ -36,9 +36,9 @@ impl AppendedJobs {
         std::mem::take(&mut self.wants_sync) && log.needs_sync()
     }
 
-    /// Reports the last job that is done, which covers all earlier ones.
-    pub fn take_done(&mut self, log: &RaftLog<impl Disk>) -> Option<Event> {
-        let end = log.synced_end();
+    /// Reports the last job that is done when the log is synced up to `end`. It covers all earlier
+    /// ones.
+    pub fn take_done(&mut self, end: LogEnd) -> Option<Event> {
         let done = std::iter::from_fn(|| self.jobs.pop_front_if(|(_, needed)| *needed <= end));
         done.last().map(|(job, _)| Event::LogSynced { job, end })
     }

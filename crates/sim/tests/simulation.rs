@@ -157,6 +157,8 @@ fn proof_of_planted_bugs_and_of_the_coverage_of_ordinary_seeds() {
         PlantedFault::ReseedUnderOldReplicaId,
         PlantedFault::ExpiredEntriesNotHidden,
         PlantedFault::StepIgnoresSerial,
+        PlantedFault::SyncReportedOutOfOrder,
+        PlantedFault::NoEffectIgnoresUnapplied,
         // Sessions hide these two. The model of the coordinator finds them.
         PlantedFault::LatePrepare,
         PlantedFault::ResendPrepare,

@@ -195,6 +195,11 @@ impl State {
         let appended = AppendedJobs::default();
         State { log, appended, pace: SyncPace::default(), running: Vec::new(), has_ended: false }
     }
+
+    /// When the oldest sync began that runs without the turn.
+    fn oldest_sync(&self) -> Option<Instant> {
+        if self.running.is_empty() { None } else { Some(self.running[0]) }
+    }
 }
 
 impl LogWriter<'_> {
@@ -226,7 +231,8 @@ impl LogWriter<'_> {
 
     /// Works until a sync has begun that runs without the turn. `None` at the end.
     fn take_jobs(&self, appender: &mut Appender) -> Result<Option<RunningSync>, LogError> {
-        while !self.lock().has_ended {
+        let mut has_ended = self.lock().has_ended;
+        while !has_ended {
             let timeout = appender.timeout();
             let waited = self.queue.take_all(&mut appender.jobs, Some(timeout));
             let mut state = self.lock();
@@ -247,12 +253,13 @@ impl LogWriter<'_> {
             } else if appender.jobs.is_empty() {
                 self.seal(appender, &mut state)?;
             } else if !state.has_ended {
-                (state, begun) = self.write_jobs(appender, state)?;
+                (state, begun) = self.write_jobs(appender, state, now)?;
             }
-            self.watch.set(state.running.first().copied());
+            self.watch.set(state.oldest_sync());
             if begun.is_some() {
                 return Ok(begun);
             }
+            has_ended = state.has_ended;
         }
         Ok(None)
     }
@@ -271,8 +278,9 @@ impl LogWriter<'_> {
         &self,
         appender: &mut Appender,
         mut state: Locked<'a>,
+        now: Instant,
     ) -> Result<(Locked<'a>, Option<RunningSync>), LogError> {
-        let interval = state.pace.interval(self.clock.instant());
+        let interval = state.pace.interval(now);
         if state.log.is_syncing() && appender.jobs.iter().any(|job| job.must_sync) {
             state = match interval {
                 Some(interval) => self.wait_until(appender.last_sync_began + interval, state),
@@ -369,10 +377,13 @@ impl LogWriter<'_> {
 
     /// Call this after each wait, because the end of the last sync stops the watch.
     fn watch_work(&self, state: &State, now: Instant) {
-        self.watch.set(Some(state.running.first().copied().unwrap_or(now)));
+        self.watch.set(state.oldest_sync().or(Some(now)));
     }
 
     fn wait_for_syncs<'a>(&self, state: Locked<'a>) -> Result<Locked<'a>, LogError> {
+        if !state.log.is_syncing() {
+            return Ok(state);
+        }
         let must_wait = |state: &mut State| state.log.is_syncing() && !state.has_ended;
         let waited = self.sync_ended.wait_while(state, must_wait);
         let state = waited.unwrap_or_else(PoisonError::into_inner);
@@ -393,7 +404,7 @@ impl LogWriter<'_> {
         state.log.prepare_spare();
         let at = state.running.iter().position(|other| *other == began);
         state.running.remove(at.expect("it was running"));
-        self.watch.set(state.running.first().copied());
+        self.watch.set(state.oldest_sync());
         if !state.log.is_syncing() {
             self.sync_ended.notify_all();
         }
@@ -405,13 +416,15 @@ impl LogWriter<'_> {
         let time = now.saturating_since(began);
         self.numbers.sync_time.record(time);
         self.numbers.record_sync(state.pace.note_sync(time, began_alone, now));
-        self.numbers.overlapped_syncs.add(u64::from(!began_alone));
+        if !began_alone {
+            self.numbers.overlapped_syncs.add(1);
+        }
         self.numbers.synced_at_nanos.set(now.as_nanos());
     }
 
     /// Under the lock, so that the reports keep their order.
     fn report(&self, state: &mut State) {
-        if let Some(event) = state.appended.take_done(&state.log) {
+        if let Some(event) = state.appended.take_done(state.log.synced_end()) {
             self.mailbox.post(Report::Event(event));
         }
     }

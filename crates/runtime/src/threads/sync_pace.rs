@@ -11,6 +11,8 @@ use std::time::Duration;
 
 /// A verdict uses the median of this many syncs.
 const SAMPLES: usize = 24;
+/// After each measurement of a fast disk, this many syncs are not measured.
+const SKIPPED_FAST_SYNCS: usize = 256;
 /// Overlapping stops if syncs take more than this many percent of the time of a lone one.
 const SLOWER_PERCENT_MAX: u32 = 140;
 /// Under load no sync begins alone, so overlapping pauses to measure that time again.
@@ -23,8 +25,11 @@ const PAUSE_MAX: Duration = Duration::from_secs(64);
 pub(super) struct SyncPace {
     lone: Samples,
     overlapped: Samples,
-    /// Zero while it is unknown.
     lone_time: Duration,
+    /// Whether `lone_time` is known, and long enough for overlapping.
+    is_slow: bool,
+    /// The next lone syncs that are not measured.
+    skipped: usize,
     measured_at: Instant,
     paused_until: Instant,
     pause: Duration,
@@ -50,8 +55,10 @@ impl Samples {
 impl SyncPace {
     /// The time between the beginnings of two syncs. `None` if a sync waits for the previous one.
     pub(super) fn interval(&self, now: Instant) -> Option<Duration> {
-        let is_known = now < self.measured_at + LONE_TIME_AGE_MAX;
-        let overlaps = is_known && self.lone_time >= SLOW_SYNC && now >= self.paused_until;
+        if !self.is_slow {
+            return None;
+        }
+        let overlaps = now < self.measured_at + LONE_TIME_AGE_MAX && now >= self.paused_until;
         overlaps.then(|| self.lone_time / SYNCS_MAX as u32)
     }
 
@@ -62,11 +69,17 @@ impl SyncPace {
         began_alone: bool,
         now: Instant,
     ) -> Duration {
+        if began_alone && self.skipped > 0 {
+            self.skipped -= 1;
+            return time;
+        }
         let since_last = now.saturating_since(std::mem::replace(&mut self.last_end, now));
         if began_alone {
             if let Some(median) = self.lone.add(time) {
                 self.lone_time = median;
                 self.measured_at = now;
+                self.is_slow = median >= SLOW_SYNC;
+                self.skipped = if self.is_slow { 0 } else { SKIPPED_FAST_SYNCS };
             }
             return time;
         }
@@ -77,7 +90,7 @@ impl SyncPace {
                 self.pause = (self.pause * 2).clamp(PAUSE_MIN, PAUSE_MAX);
                 self.paused_until = now + self.pause;
                 self.lone = Samples::default();
-                self.lone_time = Duration::ZERO;
+                self.is_slow = false;
             }
             Some(_) => self.pause /= 2,
             None => {}

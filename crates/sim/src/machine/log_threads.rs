@@ -224,7 +224,7 @@ impl World {
         if !running.log.is_syncing() && running.log_threads.activity == Activity::Idle {
             running.log_threads.busy_bytes = 0;
         }
-        if let Some(event) = running.log_threads.appended.take_done(&running.log) {
+        if let Some(event) = running.log_threads.appended.take_done(running.log.synced_end()) {
             self.deliver(number, event);
         }
         self.begin_log_job(number);
