@@ -303,7 +303,8 @@ pub const RUNS: &[Run] = &[
         name: "wide",
         about: "the CPU time of every command at two sizes, beside Valkey and Kvrocks (their \
                 servers)",
-        options: "--nodes 1 --rounds 3 --duration 30ms --members 1000 --stores valkey,kvrocks",
+        options: "--nodes 1 --shards 1 --rounds 3 --duration 30ms --members 1000 \
+                  --stores valkey,kvrocks",
         kind: Custom(|context, report| Box::pin(wide::run(context, report))),
     },
     Run {

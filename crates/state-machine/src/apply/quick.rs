@@ -10,7 +10,8 @@ use flotilla_protocol::transaction::{ShardRead, ShardWrite};
 use flotilla_storage::store::StateStore;
 use flotilla_storage::store::layout::{GENERATION_PREFIX_BYTES, RowPrefix};
 use flotilla_types::{
-    CHUNK_BYTES, Chunks, Entry, EntryKind, GroupId, Key, Operation, ReplicaKey, Stored,
+    CHUNK_BYTES, Check, Chunks, Entry, EntryKind, Expected, GroupId, Key, Operation, ReplicaKey,
+    Stored,
 };
 
 /// Of all entries together, and of each old value.
@@ -45,11 +46,19 @@ impl<S: StateStore> Applier<S> {
         };
         let rows = loaded.state.row_prefix(replica);
         let transaction = &part.transaction;
-        if !transaction.checks.is_empty() || transaction.operations().count() > READS_MAX {
+        if transaction.checks.len() + transaction.operations().count() > READS_MAX {
             return false;
         }
+        // A call that has changed nothing, such as a pop of an empty queue, ends with only checks.
+        let of_check = |Check { key, expected }: &Check| match expected {
+            Expected::Value(_) => None,
+            _ => self.cached_bytes(&Operation::Head(key.clone()), rows),
+        };
         let bytes = transaction.operations().map(|operation| self.cached_bytes(operation, rows));
-        bytes.sum::<Option<usize>>().is_some_and(|bytes| bytes <= READ_BYTES_MAX)
+        bytes
+            .chain(transaction.checks.iter().map(of_check))
+            .sum::<Option<usize>>()
+            .is_some_and(|bytes| bytes <= READ_BYTES_MAX)
     }
 
     /// The bytes of the rows that a read verifies. `None` unless they are all in memory.
