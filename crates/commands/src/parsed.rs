@@ -52,6 +52,13 @@ pub enum SearchCommand {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum IndexAction {
     Create(Vec<Bytes>),
+    /// With the words after `ADD`.
+    Alter(Vec<Bytes>),
+    /// For these three, the name is that of an alias. Two have the name of its index.
+    AddAlias(Bytes),
+    UpdateAlias(Bytes),
+    DeleteAlias,
+    ListAliases,
     Search(Vec<Bytes>),
     Aggregate(Vec<Bytes>),
     Hybrid(Vec<Bytes>),

@@ -4,7 +4,7 @@ use crate::{Block, FeedError, IndexShape, IndexSizes, SlotSizes};
 use bytes::Bytes;
 use flotilla_protocol::databases::{DatabaseStatus, Limit};
 use flotilla_protocol::watch::KeyChange;
-use flotilla_search::Definition;
+use flotilla_search::{Alias, Definition};
 use flotilla_types::{ByteSize, Pages, Purpose, Space};
 use std::collections::BTreeMap;
 
@@ -42,7 +42,7 @@ impl Cache {
         if name.and_then(<[u8]>::first) != Some(&database.number()) {
             return;
         }
-        if row.kind.removes() {
+        if row.kind.removes() || Alias::decode(&row.value).is_some() {
             self.indexes.remove(row.key.as_bytes());
         } else {
             let definition = Definition::decode(&row.key, row.value.clone()).ok();

@@ -286,9 +286,12 @@ pub(super) fn check_access(
             Ok(())
         }
         Route::WrongMethod(_) | Route::Unknown => Ok(()),
-        Route::Cluster | Route::Locate(_) | Route::Stats | Route::Metrics | Route::Databases => {
-            require(&|_| true)
-        }
+        Route::Cluster
+        | Route::Locate(_)
+        | Route::Stats
+        | Route::Rights
+        | Route::Metrics
+        | Route::Databases => require(&|_| true),
         Route::Batch | Route::Transaction => require(&|rights| *rights != Rights::default()),
         Route::Libraries | Route::LibraryGet(_) => require(&|rights| *rights != Rights::default()),
         // The prefixes of the index decide.
@@ -298,6 +301,9 @@ pub(super) fn check_access(
         Route::LibraryPut(_)
         | Route::LibraryDelete(_)
         | Route::IndexPut(_)
+        | Route::IndexAlter(_)
+        | Route::AliasPut(_)
+        | Route::AliasDelete(_)
         | Route::IndexDelete(_) => require(&|rights| !rights.write.is_empty()),
         Route::KvGet(key) => {
             let key = decode_key(key)?;

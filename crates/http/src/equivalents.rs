@@ -46,6 +46,9 @@ fn equivalents(route: Route<'_>, rights: &Rights) -> [&'static str; 3] {
         Route::Indexes => "ft._list ft.info",
         Route::IndexGet(_) => "ft.info",
         Route::IndexPut(_) => "ft.create",
+        Route::IndexAlter(_) => "ft.alter",
+        Route::AliasPut(_) => "ft.aliasupdate",
+        Route::AliasDelete(_) => "ft.aliasdel",
         Route::IndexDelete(_) => "ft.dropindex",
         Route::Search(_) | Route::SearchWithBody(_) => "ft.search",
         Route::Cluster | Route::Locate(_) | Route::Stats | Route::Metrics | Route::Databases => {

@@ -1,7 +1,7 @@
 //! Requests per second in the last five minutes, for the charts of the dashboard (`GET /v1/stats`).
 //!
-//! Each sample is the difference between the [`Totals`] of all threads and those of a second
-//! before. Percentiles are interpolated from the buckets of the histograms.
+//! Each sample is the difference between the [`Totals`] of all threads and those of the last
+//! sample, divided by the time between them. Percentiles are interpolated from the buckets of the histograms.
 
 use crate::metrics::Totals;
 use bytes::Bytes;
@@ -64,24 +64,26 @@ impl RecentStats {
         if now_ms < self.taken_ms + INTERVAL_MS {
             return None;
         }
-        self.taken_ms = now_ms;
-        self.push(self.clock.now().wall.0, totals());
+        let elapsed_ms = now_ms - std::mem::replace(&mut self.taken_ms, now_ms);
+        self.push(self.clock.now().wall.0, elapsed_ms, totals());
         let StatsSample { reads, writes, errors, p50_us, p99_us, .. } =
             self.samples.back()?.clone();
         Some(Figures { reads, writes, errors, p50_us, p99_us, ..Figures::default() })
     }
 
-    fn push(&mut self, at_ms: u64, totals: Totals) {
+    fn push(&mut self, at_ms: u64, elapsed_ms: u64, totals: Totals) {
         let since = totals.since(&self.totals);
         self.totals = totals;
         if self.samples.len() == SAMPLES_MAX {
             self.samples.pop_front();
         }
+        // A single error must not be rounded away.
+        let rate = |count: u64| ((1_000 * count + elapsed_ms / 2) / elapsed_ms).max(count.min(1));
         self.samples.push_back(StatsSample {
             at_ms,
-            reads: since.reads,
-            writes: since.writes,
-            errors: since.errors,
+            reads: rate(since.reads),
+            writes: rate(since.writes),
+            errors: rate(since.errors),
             p50_us: since.percentile_us(50),
             p99_us: since.percentile_us(99),
         });
@@ -124,7 +126,7 @@ mod tests {
         record(&metrics, RouteKind::Scan, StatusCode::NOT_FOUND, 40);
         record(&metrics, RouteKind::KvPut, StatusCode::SERVICE_UNAVAILABLE, 40);
         record(&metrics, RouteKind::Probe, StatusCode::SERVICE_UNAVAILABLE, 40);
-        stats.push(1_000, totals(&metrics));
+        stats.push(1_000, INTERVAL_MS, totals(&metrics));
         let first = last(&stats);
         assert_eq!(
             (first.at_ms, first.reads, first.writes, first.errors),
@@ -132,9 +134,9 @@ mod tests {
             "probes are neither reads nor writes"
         );
         record(&metrics, RouteKind::Batch, OK, 40);
-        stats.push(2_000, totals(&metrics));
+        stats.push(2_000, INTERVAL_MS, totals(&metrics));
         assert_eq!((last(&stats).reads, last(&stats).writes, last(&stats).errors), (0, 1, 0));
-        stats.push(3_000, totals(&metrics));
+        stats.push(3_000, INTERVAL_MS, totals(&metrics));
         assert_eq!(
             last(&stats),
             StatsSample {
@@ -157,11 +159,11 @@ mod tests {
         }
         record(&metrics, RouteKind::KvPut, OK, 20_000);
         record(&metrics, RouteKind::KvPut, OK, 20_000);
-        stats.push(1_000, totals(&metrics));
+        stats.push(1_000, INTERVAL_MS, totals(&metrics));
         let (p50, p99) = (last(&stats).p50_us.expect("some"), last(&stats).p99_us.expect("some"));
         assert!((100..=250).contains(&p50) && (10_000..=25_000).contains(&p99), "{p50} {p99}");
         record(&metrics, RouteKind::KvGet, OK, 60_000_000);
-        stats.push(2_000, totals(&metrics));
+        stats.push(2_000, INTERVAL_MS, totals(&metrics));
         assert_eq!(last(&stats).p50_us, Some(10_000_000), "the last bucket has no upper bound");
     }
 
@@ -170,7 +172,7 @@ mod tests {
         let mut stats = RecentStats::default();
         let metrics = HttpMetrics::default();
         for second in 1..=SAMPLES_MAX as u64 + 7 {
-            stats.push(second, totals(&metrics));
+            stats.push(second, INTERVAL_MS, totals(&metrics));
         }
         let json: serde_json::Value =
             serde_json::from_slice(&stats.to_json("n1", None)).expect("JSON");
@@ -180,6 +182,20 @@ mod tests {
             (samples.len(), &samples[0]["at_ms"], &samples[0]["p50_us"]),
             (SAMPLES_MAX, &8.into(), &serde_json::Value::Null)
         );
+    }
+
+    #[test]
+    fn a_steady_load_has_its_rate_in_intervals_of_any_length() {
+        let mut stats = RecentStats::default();
+        let metrics = HttpMetrics::default();
+        let mut rates = Vec::new();
+        for now_ms in (5..=9_000).step_by(5) {
+            record(&metrics, RouteKind::KvGet, OK, 40);
+            if [1_000, 1_995, 2_500, 3_500, 9_000].contains(&now_ms) {
+                rates.extend(stats.sample(now_ms, || totals(&metrics)).map(|own| own.reads));
+            }
+        }
+        assert_eq!(rates, [200; 4]);
     }
 
     #[test]

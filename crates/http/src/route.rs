@@ -39,6 +39,12 @@ pub(super) enum Route<'a> {
     IndexPut(&'a str),
     /// `DELETE /v1/indexes/{name}`
     IndexDelete(&'a str),
+    /// `POST /v1/indexes/{name}/fields`
+    IndexAlter(&'a str),
+    /// `PUT /v1/aliases/{name}`
+    AliasPut(&'a str),
+    /// `DELETE /v1/aliases/{name}`
+    AliasDelete(&'a str),
     /// `GET /v1/indexes/{name}/search`
     Search(&'a str),
     /// `POST /v1/indexes/{name}/search`
@@ -95,6 +101,8 @@ pub(super) enum Route<'a> {
     Databases,
     /// `PUT /v1/databases/{number}`
     DatabaseSet(&'a str),
+    /// `GET /v1/rights`
+    Rights,
     /// `GET /v1/users`
     Users,
     /// `POST /v1/users`
@@ -124,7 +132,7 @@ pub(super) enum Route<'a> {
     /// `GET /openapi.json`
     OpenApi,
     /// `GET /` and the files that the page loads.
-    Dashboard(DashboardFile),
+    Dashboard(DashboardFile<'a>),
 
     /// With the allowed methods.
     WrongMethod(&'static str),
@@ -217,6 +225,14 @@ impl<'a> Route<'a> {
         if let Some(rest) = path.strip_prefix("/v1/indexes/") {
             return Route::of_index(method, rest);
         }
+        if let Some(name) = path.strip_prefix("/v1/aliases/") {
+            return match *method {
+                _ if name.is_empty() || name.contains('/') => Route::Unknown,
+                Method::PUT => Route::AliasPut(name),
+                Method::DELETE => Route::AliasDelete(name),
+                _ => Route::WrongMethod("PUT, DELETE"),
+            };
+        }
         if let Some(key) = path.strip_prefix("/v1/locate/") {
             return if read { Route::Locate(key) } else { Route::WrongMethod("GET, HEAD") };
         }
@@ -246,10 +262,14 @@ impl<'a> Route<'a> {
             "/openapi.json" => (Route::OpenApi, read, "GET, HEAD"),
             "/" => (Route::Dashboard(DashboardFile::Page), read, "GET, HEAD"),
             "/dashboard.js" => (Route::Dashboard(DashboardFile::Script), read, "GET, HEAD"),
+            _ if let Some(name) = path.strip_prefix("/modules/") => {
+                (Route::Dashboard(DashboardFile::Module(name)), read, "GET, HEAD")
+            }
             "/style.css" => (Route::Dashboard(DashboardFile::Style), read, "GET, HEAD"),
             "/v1/functions" => (Route::Libraries, read, "GET, HEAD"),
             "/v1/indexes" => (Route::Indexes, read, "GET, HEAD"),
             "/v1/databases" => (Route::Databases, read, "GET, HEAD"),
+            "/v1/rights" => (Route::Rights, read, "GET, HEAD"),
             "/v1/stats" => (Route::Stats, read, "GET, HEAD"),
             "/v1/kv" if method == Method::DELETE => (Route::DeleteRange, true, ""),
             "/v1/kv" => (Route::Scan, read, "GET, HEAD, DELETE"),
@@ -280,6 +300,8 @@ impl<'a> Route<'a> {
             ("", &Method::PUT) => Route::IndexPut(name),
             ("", &Method::DELETE) => Route::IndexDelete(name),
             ("", _) => Route::WrongMethod("GET, HEAD, PUT, DELETE"),
+            ("/fields", &Method::POST) => Route::IndexAlter(name),
+            ("/fields", _) => Route::WrongMethod("POST"),
             ("/search", &Method::GET | &Method::HEAD) => Route::Search(name),
             ("/search", &Method::POST) => Route::SearchWithBody(name),
             ("/search", _) => Route::WrongMethod("GET, HEAD, POST"),
@@ -350,7 +372,11 @@ impl<'a> Route<'a> {
             Route::Indexes | Route::IndexGet(_) | Route::Search(_) | Route::SearchWithBody(_) => {
                 RouteKind::Search
             }
-            Route::IndexPut(_) | Route::IndexDelete(_) => RouteKind::Admin,
+            Route::IndexPut(_)
+            | Route::IndexDelete(_)
+            | Route::IndexAlter(_)
+            | Route::AliasPut(_)
+            | Route::AliasDelete(_) => RouteKind::Admin,
             Route::Batch => RouteKind::Batch,
             Route::Transaction => RouteKind::Transaction,
             Route::Watch => RouteKind::Watch,
@@ -362,6 +388,7 @@ impl<'a> Route<'a> {
             | Route::Join
             | Route::Locate(_)
             | Route::Databases
+            | Route::Rights
             | Route::Stats => RouteKind::Cluster,
             Route::NodeRemove(_)
             | Route::NodeDrain(_)
@@ -401,7 +428,7 @@ impl<'a> Route<'a> {
     pub(super) fn parameters(self) -> Option<&'static [&'static str]> {
         match self {
             Route::KvGet(_) => {
-                Some(&["timeout", "consistency", "wait", "db", "limit", "cursor", "rows"])
+                Some(&["timeout", "consistency", "wait", "db", "limit", "cursor", "groups", "rows"])
             }
             Route::Watch => {
                 Some(&["timeout", "key", "prefix", "initial", "keys_only", "from", "db"])
@@ -434,6 +461,9 @@ impl<'a> Route<'a> {
             | Route::IndexGet(_)
             | Route::IndexPut(_)
             | Route::IndexDelete(_)
+            | Route::IndexAlter(_)
+            | Route::AliasPut(_)
+            | Route::AliasDelete(_)
             | Route::SearchWithBody(_) => Some(&["timeout", "db"]),
             Route::DeleteRange => Some(DELETE_RANGE_PARAMETERS),
             Route::Batch | Route::Transaction => Some(BATCH_PARAMETERS),
@@ -459,6 +489,7 @@ impl<'a> Route<'a> {
             Route::Databases | Route::UserUpdate(_) | Route::Join => Some(&["timeout"]),
             Route::DatabaseSet(_) => Some(&["timeout", "bytes_max", "cache", "force"]),
             Route::Stats => Some(&["timeout", "counts"]),
+            Route::Rights => Some(&[]),
             Route::JoinTokens
             | Route::HotKeys
             | Route::RestoreProgress

@@ -41,6 +41,8 @@ pub(super) fn cell_warning(cell: &Cell, field: Field, syntax: Syntax) -> Option<
         Some("a key that starts with # is imported, not skipped as a comment")
     } else if field == Field::Key && text.contains(['\u{200b}', '\u{feff}']) {
         Some("a key is imported with an invisible character")
+    } else if field == Field::Key && is_whole_float(text) {
+        Some("a key such as 101.0 is imported with its .0: if it is an id, save it as an integer")
     } else {
         None
     }
@@ -53,10 +55,7 @@ fn is_rounded(text: &str) -> bool {
         && mantissa.replace(',', ".").parse::<f64>().is_ok()
 }
 
-/// Whether the point in a number such as `12.345` may separate thousands.
-pub(super) fn may_be_grouped(number: &str) -> bool {
-    number
-        .trim_start_matches('-')
-        .split_once('.')
-        .is_some_and(|(whole, fraction)| whole != "0" && whole.len() <= 3 && fraction.len() == 3)
+/// Whether it is a number such as `101.0`. One empty cell makes pandas write a whole column so.
+fn is_whole_float(text: &str) -> bool {
+    text.strip_suffix(".0").is_some_and(|whole| whole.parse::<u64>().is_ok())
 }

@@ -13,6 +13,7 @@ pub struct Index {
     pub name: Bytes,
     /// Those of `FT.CREATE` after the name.
     pub arguments: Vec<Bytes>,
+    pub aliases: Vec<Bytes>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -22,6 +23,8 @@ struct Line {
     #[serde(default)]
     db: u8,
     arguments: Vec<Word>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    aliases: Vec<Word>,
 }
 
 impl Index {
@@ -31,12 +34,13 @@ impl Index {
     /// # Errors
     /// If it is not the line of an index. The arguments are not checked.
     pub fn from_json(json: &[u8]) -> anyhow::Result<Index> {
-        let Line { index, db, arguments } =
+        let Line { index, db, arguments, aliases } =
             serde_json::from_slice(json).map_err(|error| anyhow!("invalid index: {error}"))?;
         Ok(Index {
             space: Space::database(db).context("invalid `db`: expected 0 to 15")?,
             name: index.0,
             arguments: arguments.into_iter().map(|word| word.0).collect(),
+            aliases: aliases.into_iter().map(|word| word.0).collect(),
         })
     }
 
@@ -45,6 +49,7 @@ impl Index {
             index: Word(self.name.clone()),
             db: self.space.number(),
             arguments: self.arguments.iter().cloned().map(Word).collect(),
+            aliases: self.aliases.iter().cloned().map(Word).collect(),
         };
         serde_json::to_vec(&line).expect("all names are text")
     }

@@ -38,7 +38,7 @@ mod tests;
 pub use decompress::{Compression, decompress};
 pub use index::Index;
 pub use options::InputOptions;
-pub use record::Record;
+pub use record::{Record, is_same_name};
 pub use redis_files::{RedisFile, refuse_redis_directory, refuse_redis_dump};
 pub use source::{Source, read_at_most};
 
@@ -104,9 +104,6 @@ impl Records {
         };
         if options.documents {
             document::check_options(options)?;
-        }
-        if !is_table && !options.number_field.is_empty() {
-            bail!("--number-field is only for tables: remove it, because JSON keeps its own types");
         }
         let needs_unique_keys = options.documents && !options.allow_duplicates;
         let mut warnings = Warnings::default();

@@ -3,7 +3,7 @@
 //! Few of their names include a unit. A time since 1970 shows its unit by its size. A duration does
 //! not, so it causes a warning or an error until `--ttl-unit` names the unit.
 
-use crate::cell_warnings::may_be_grouped;
+use crate::document::number::may_be_grouped;
 use crate::options::TtlUnit;
 use crate::property::Property;
 use crate::record::{Record, excerpt, letters};

@@ -37,9 +37,16 @@ pub struct InputOptions {
     /// Put this text before each key, such as `user:`.
     #[arg(long, value_name = "TEXT", requires = "documents", help_heading = "Documents")]
     pub(super) key_prefix: Option<String>,
-    /// Tables: store this column as numbers, not as strings. Can be repeated.
+    /// Store this column or field as numbers, not as strings. Can be repeated.
     #[arg(long, value_name = "NAME", requires = "documents", help_heading = "Documents")]
     pub(super) number_field: Vec<String>,
+    /// The decimal mark in those numbers. The other one of the two then separates thousands.
+    #[arg(long, value_name = "MARK", requires = "number_field", help_heading = "Documents")]
+    pub(super) decimal_mark: Option<DecimalMark>,
+    /// Leave the cells and strings with this text out of their documents, such as NA, NULL or ''.
+    /// Can be repeated.
+    #[arg(long, value_name = "TEXT", requires = "documents", help_heading = "Documents")]
+    pub(super) empty_value: Vec<String>,
     /// Accept records with the same key. The later one wins.
     #[arg(long, requires = "documents", help_heading = "Documents")]
     pub(super) allow_duplicates: bool,
@@ -78,6 +85,12 @@ pub(super) enum TtlUnit {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(super) enum DecimalMark {
+    Point,
+    Comma,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum Spaces {
     Keep,
     Trim,
@@ -93,6 +106,10 @@ impl InputOptions {
     /// Whether the flags show that the input is a table, even if it starts like JSON.
     pub(super) fn describe_table(&self) -> bool {
         self.separator.is_some() || self.no_header
+    }
+
+    pub(super) fn is_empty_value(&self, text: &str) -> bool {
+        self.empty_value.iter().any(|empty| empty.trim() == text.trim())
     }
 
     pub(super) fn key_name(&self) -> &str {

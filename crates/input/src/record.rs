@@ -87,7 +87,7 @@ impl Field {
 }
 
 /// `Expires At (ms)` and `expiresAtMs` are the same name as `expires_at_ms`.
-pub(super) fn is_same_name(one: &str, other: &str) -> bool {
+pub fn is_same_name(one: &str, other: &str) -> bool {
     letters(one).eq(letters(other))
 }
 

@@ -25,7 +25,7 @@ mod users;
 
 pub use address::Address;
 pub use changes::Changes;
-pub use indexes::Indexes;
+pub use indexes::{IndexDefinition, Indexes};
 pub use keyspace::KeyCount;
 pub use libraries::Libraries;
 pub use sentinel::SentinelOptions;

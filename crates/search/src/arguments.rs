@@ -83,15 +83,6 @@ impl<'a> Arguments<'a> {
             Error::new(format!("{option} announces {count} arguments, but fewer follow"))
         })
     }
-
-    /// Only English has a stemmer.
-    pub(crate) fn language(&mut self) -> Result<(), Error> {
-        let language = self.value("LANGUAGE")?;
-        if is(language, "english") {
-            return Ok(());
-        }
-        Err(Error::unsupported(format!("LANGUAGE {}", shown(language))))
-    }
 }
 
 pub(crate) fn is(word: &[u8], keyword: &str) -> bool {

@@ -5,12 +5,15 @@ use crate::document::Location;
 use crate::error::shown;
 use crate::fields::Fields;
 use crate::limits::{CONTENT_BYTES_MAX, FIELDS_MAX};
+use crate::meter::Meter;
 use crate::query::Query;
 use crate::request::Property;
+use crate::stop::Stop;
 use crate::{Error, Schema, Search};
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use flotilla_types::{Key, ValueType};
+use std::collections::BTreeSet;
 
 /// The memory of a name and its value in a reply, besides their bytes.
 const PAIR_BYTES: usize = 96;
@@ -76,7 +79,12 @@ impl Returned {
 }
 
 impl Search<'_> {
-    pub(crate) fn content(&self, key: &Key, fields: &Fields) -> Result<Content, Error> {
+    pub(crate) fn content(
+        &self,
+        key: &Key,
+        fields: &Fields,
+        meter: &Meter,
+    ) -> Result<Content, Stop> {
         let mut content = Content::default();
         let mut bytes = 0;
         let mut add = |name: &Bytes, value: Option<Bytes>| {
@@ -89,11 +97,18 @@ impl Search<'_> {
             content.0.push((name.clone(), value));
             Ok(())
         };
+        for field in &self.highlighting.html_fields {
+            add(&self.schema.fields[*field].name, Some(self.html(*field, fields, meter)?))?;
+        }
+        let highlighted = |field: Option<usize>| {
+            field.map_or(Ok(None), |own| self.highlighted(own, fields, meter))
+        };
         match &self.returned {
             Returned::Nothing => {}
             Returned::Listed(listed) => {
                 for (name, source) in listed {
                     let value = match source {
+                        _ if let Some(text) = highlighted(self.field_of(source))? => Some(text),
                         Source::Property(property) => self.shown_value(*property, fields),
                         Source::Key => Some(key.to_bytes()),
                         Source::Other(location) => fields.document().shown_value(location),
@@ -102,37 +117,52 @@ impl Search<'_> {
                 }
             }
             Returned::All => {
-                let leading = self.leading_values(fields);
-                for (name, value) in &leading {
-                    add(name, Some(value.clone()))?;
+                let mut names = Vec::new();
+                for (name, property) in self.leading_properties() {
+                    let value = highlighted(self.field_of(&Source::Property(property)))?;
+                    let value = value.or_else(|| self.shown_value(property, fields));
+                    if value.is_some() {
+                        names.push(name);
+                    }
+                    add(name, value)?;
                 }
                 for (name, value) in fields.document().whole().iter() {
-                    if leading.iter().all(|(other, _)| other != name) {
-                        add(name, Some(value.clone()))?;
+                    if !names.contains(&name) {
+                        let is_hash = self.schema.value_type == ValueType::Hash;
+                        let field = self.highlighting.field_at(name).filter(|_| is_hash);
+                        add(name, highlighted(field)?.or_else(|| Some(value.clone())))?;
                     }
                 }
             }
         }
         match fields.document().fault() {
-            Some(cause) => Err(Error::new(format!("in {}, {cause}", shown(key.as_bytes())))),
+            Some(cause) => Err(Error::new(format!("in {}, {cause}", shown(key.as_bytes()))).into()),
             None => Ok(content),
         }
     }
 
-    /// As in Redis, the named distances and the field of `SORTBY` precede a whole document.
-    fn leading_values(&self, fields: &Fields) -> Vec<(Bytes, Bytes)> {
-        let mut properties: Vec<_> = self
-            .query
-            .named_distances()
-            .map(|(position, name)| (name, Property::Distance(position)))
-            .collect();
-        if let Some(property @ Property::Field(field)) = self.sort_by {
-            properties.push((&self.schema.fields[field].name, property));
+    fn field_of(&self, source: &Source) -> Option<usize> {
+        match source {
+            Source::Property(Property::Field(field)) => Some(*field),
+            Source::Other(location) => self.highlighting.field_at(location.identifier()),
+            Source::Property(Property::Distance(_)) | Source::Key => None,
         }
-        let with_value = |(name, property): (&Bytes, _)| {
-            Some((name.clone(), self.shown_value(property, fields)?))
-        };
-        properties.into_iter().filter_map(with_value).collect()
+    }
+
+    /// As in Redis, the named distances and the field of `SORTBY` precede a whole document. So do
+    /// the highlighted fields of a JSON document, which itself stays unchanged.
+    fn leading_properties(&self) -> Vec<(&Bytes, Property)> {
+        let mut fields = BTreeSet::new();
+        if let Some(Property::Field(field)) = self.sort_by {
+            fields.insert(field);
+        }
+        if self.schema.value_type == ValueType::Json {
+            fields.extend(self.highlighting.fields());
+        }
+        let of_distance = |(position, name)| (name, Property::Distance(position));
+        let of_field = |field: usize| (&self.schema.fields[field].name, Property::Field(field));
+        let distances = self.query.named_distances().map(of_distance);
+        distances.chain(fields.into_iter().map(of_field)).collect()
     }
 
     fn shown_value(&self, property: Property, fields: &Fields) -> Option<Bytes> {

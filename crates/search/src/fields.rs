@@ -5,7 +5,7 @@ use crate::document::{Document, Found};
 use crate::error::shown;
 use crate::place::Place;
 use crate::text::{lower_case, normalize_tag};
-use crate::{Field, Kind, Number, Schema, VectorFormat};
+use crate::{Field, Kind, Language, Number, Schema, VectorFormat};
 use flotilla_json::Value;
 use std::borrow::Cow;
 use std::cell::OnceCell;
@@ -20,6 +20,7 @@ pub(crate) struct Fields<'a> {
     /// `None` if a value does not fit its field.
     values: Vec<OnceCell<Option<Values<'a>>>>,
     score: OnceCell<f64>,
+    language: OnceCell<Language>,
     is_rejected: OnceCell<bool>,
 }
 
@@ -36,7 +37,8 @@ enum Values<'a> {
 impl<'a> Fields<'a> {
     pub(crate) fn new(schema: &'a Schema, document: &'a Document) -> Fields<'a> {
         let values = schema.fields.iter().map(|_| OnceCell::new()).collect();
-        Fields { schema, document, values, score: OnceCell::new(), is_rejected: OnceCell::new() }
+        let (score, language, is_rejected) = Default::default();
+        Fields { schema, document, values, score, language, is_rejected }
     }
 
     pub(crate) fn document(&self) -> &'a Document {
@@ -47,6 +49,7 @@ impl<'a> Fields<'a> {
     pub(crate) fn is_rejected(&self) -> bool {
         *self.is_rejected.get_or_init(|| {
             self.score();
+            self.language();
             self.first_invalid().is_some() || self.document.has_failed()
         })
     }
@@ -71,6 +74,13 @@ impl<'a> Fields<'a> {
         self.score.get_or_init(read).abs()
     }
 
+    /// That of its texts. As in Redis, a name that is unknown stands for that of the index.
+    pub(crate) fn language(&self) -> Language {
+        let own = |location| Language::named(&self.document.shown_value(location)?);
+        let read = || self.schema.language_field.as_ref().and_then(own);
+        *self.language.get_or_init(|| read().unwrap_or(self.schema.language))
+    }
+
     /// Adds all values. It must not be rejected.
     pub(crate) fn hash(&self, hasher: &mut Xxh3Default) {
         let mut add = |kind: u8, bytes: &[u8]| {
@@ -78,6 +88,9 @@ impl<'a> Fields<'a> {
             hasher.update(bytes);
         };
         add(0, &self.score().to_le_bytes());
+        if self.schema.language_field.is_some() {
+            add(0, self.language().name().as_bytes());
+        }
         for field in 0..self.values.len() {
             add(0, &[self.is_missing(field).into()]);
             self.strings(field).iter().for_each(|string| add(1, string));

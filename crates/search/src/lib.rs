@@ -10,10 +10,12 @@
 //! | `schema`, `request` | `FT.CREATE`; the options of `FT.SEARCH` |
 //! | `query` | the query language, and the one function that decides which entries match |
 //! | `document`, `hash`, `fields` | a stored value; the pages of a hash; the values of its fields |
-//! | `text`, `number`, `place`, `vector` | words and stems; exact numbers; two kinds of distances |
+//! | `text`, `language` | words; their stems |
+//! | `number`, `place`, `vector` | exact numbers; two kinds of distances |
 //! | `entry`, `segment` | what an index knows of a key; the rows of many entries |
-//! | `definition`, `index` | the row that defines an index; keeps its segments up to date |
+//! | `definition`, `index` | the rows of an index and its aliases; keeps its segments up to date |
 //! | `score`, `ranking`, `content` | BM25; sorting and paging; the values in a reply |
+//! | `highlight` | marks the words that have matched, and cuts texts down to them |
 //! | `aggregate` | the pipelines of `FT.AGGREGATE` and `FT.HYBRID` |
 //! | `rows`, `task` | what a shard's leader reads; the steps that it runs |
 //! | `meter`, `stop`, `scale` | the work of a step; why it ends early; smaller sizes for tests |
@@ -28,7 +30,9 @@ mod entry;
 mod error;
 mod fields;
 mod hash;
+mod highlight;
 mod index;
+mod language;
 pub mod limits;
 mod meter;
 mod number;
@@ -51,10 +55,12 @@ mod text;
 mod vector;
 
 pub use content::Content;
-pub use definition::Definition;
+pub use definition::{Alias, Definition};
 pub use error::{Error, GUIDE};
 pub use hash::{LackingHash, WantedPage};
+pub use highlight::HTML_OPTION;
 pub use index::{Work, audit, next_updates};
+pub use language::Language;
 pub use number::Number;
 pub use ranking::{Hit, Horizon, Ranking, SortValue};
 pub use request::{Edition, Search, Statement};

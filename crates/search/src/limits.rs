@@ -5,6 +5,8 @@ use std::time::Duration;
 pub const NAME_BYTES_MAX: usize = 1_024;
 /// The arguments of `FT.CREATE`. Each step of a search carries them.
 pub const DEFINITION_BYTES_MAX: usize = 64 << 10;
+/// Of one index.
+pub const ALIASES_MAX: usize = 64;
 pub const PREFIXES_MAX: usize = 64;
 /// Of a schema, and of `RETURN`.
 pub const FIELDS_MAX: usize = 1_024;
@@ -14,6 +16,8 @@ pub const DIMENSIONS_MAX: usize = 32_768;
 pub const SEARCH_BYTES_MAX: usize = 512 << 10;
 /// Words, ranges and the like. The whole tags in one pair of braces count as one.
 pub const CONDITIONS_MAX: usize = 1_024;
+/// Each character has a bit in a state of the automaton.
+pub const FUZZY_CHARACTERS_MAX: usize = 127;
 /// Bounds all recursion.
 pub const DEPTH_MAX: usize = 64;
 pub const QUERY_VECTORS_MAX: usize = 8;

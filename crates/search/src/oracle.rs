@@ -8,7 +8,7 @@ use crate::request::Property;
 use crate::rows::read_document;
 use crate::score::{presence, product};
 use crate::stop::Stop;
-use crate::text::{for_each_word, stored_stem};
+use crate::text::for_each_word;
 use crate::{
     Answer, Changes, Edition, Hit, Kind, Output, Rows, Scan, Scanned, Schema, Search, SortValue,
     Statistics, Step, Task, Unreadable,
@@ -215,14 +215,13 @@ fn holds(search: &Search, node: &Node, fields: &Fields) -> bool {
 fn texts(search: &Search, field: usize, fields: &Fields) -> Vec<Vec<String>> {
     let words_of = |text: &&[u8]| {
         let mut words = Vec::new();
-        let Ok(()) = for_each_word::<!>(text, &search.schema.stopwords, |word| {
+        let Ok(()) = for_each_word::<!>(text, &search.schema.stopwords, |word, _| {
             words.push(word.to_owned());
             Ok(())
         });
         words
     };
-    let definition = &search.schema.fields[field];
-    let has_words = definition.is_indexed && matches!(definition.kind, Kind::Text { .. });
+    let has_words = search.schema.fields[field].has_words();
     fields.strings(field).iter().filter(|_| has_words).map(words_of).collect()
 }
 
@@ -244,13 +243,18 @@ fn makes_common(search: &Search, term: &Term, fields: &Fields) -> bool {
 
 /// `None` if the document does not meet the condition.
 fn frequency(search: &Search, term: &Term, fields: &Fields) -> Option<f64> {
+    // A word finds itself, also if a foreign stem has left no weight for it.
+    let has_word = |field: usize| match &term.form {
+        Form::Word { word, .. } => texts(search, field, fields).concat().contains(word),
+        _ => false,
+    };
     let weighted = |field: &usize| {
         let count = occurrences(search, &term.form, *field, fields);
         let weight = match search.schema.fields[*field].kind {
             Kind::Text { weight, .. } => weight,
             _ => 1.0,
         };
-        (count > 0.0).then_some(weight * count)
+        (count > 0.0 || has_word(*field)).then_some(weight * count)
     };
     term.fields.iter().filter_map(weighted).reduce(|sum, part| sum + part)
 }
@@ -262,14 +266,25 @@ fn occurrences(search: &Search, form: &Form, field: usize, fields: &Fields) -> f
     let count = match form {
         Form::Word { word, stem } => {
             let is_stemmed = matches!(definition.kind, Kind::Text { is_stemmed: true, .. });
-            let stem = stem.as_ref().filter(|_| is_stemmed);
-            let is_related =
-                |own: &String| stem.is_some_and(|to| own == to || stored_stem(own) == **to);
-            let others = words().filter(|own| *own != word && is_related(own)).count();
-            let same = words().filter(|own| *own == word).count();
-            return same as f64 + search.edition.other_form_weight() * others as f64;
+            let Some(stem) = stem.as_ref().filter(|_| is_stemmed) else {
+                return words().filter(|own| *own == word).count() as f64;
+            };
+            let other_weight = search.edition.other_form_weight();
+            let weight_of = |own: &String| {
+                let own_stem = fields.language().stored_stem(own);
+                if own != word {
+                    return if stem.relates(own, &own_stem) { other_weight } else { 0.0 };
+                }
+                // A text in another language may give the word another stem than the query does.
+                let has_stem = own_stem == stem.text && own_stem != *own;
+                1.0 + other_weight * (f64::from(has_stem) - f64::from(stem.is_stored))
+            };
+            return words().map(weight_of).sum();
         }
-        Form::Pattern(pattern) => words().filter(|own| pattern.matches(own.as_bytes())).count(),
+        Form::Pattern(pattern) => {
+            let found = words().map(String::as_bytes).filter(|own| pattern.matches(own));
+            return found.map(|own| pattern.weight_of(own)).sum();
+        }
         Form::Phrase(phrase) => {
             let runs = texts.iter().flat_map(|words| words.windows(phrase.len()));
             runs.filter(|run| run == phrase).count()

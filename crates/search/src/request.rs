@@ -3,14 +3,16 @@
 use crate::arguments::{Arguments, keyword};
 use crate::content::Returned;
 use crate::error::shown;
+use crate::highlight::{HTML_OPTION, Highlighting};
 use crate::limits::{RESULTS_MAX, SEARCH_BYTES_MAX, TIMEOUT_DEFAULT, TIMEOUT_MAX};
 use crate::number::float_of;
 use crate::query::{Dialect, Query, Settings};
 use crate::ranking::Order;
 use crate::score::Scorer;
-use crate::{Error, Kind, Number, Ranking, Schema, SortValue};
+use crate::{Error, Kind, Language, Number, Ranking, Schema, SortValue};
 use bytes::Bytes;
 use flotilla_types::Feature;
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::time::Duration;
 
@@ -38,6 +40,7 @@ pub struct Search<'a> {
     pub(crate) schema: &'a Schema,
     pub(crate) query: Query,
     pub(crate) returned: Returned,
+    pub(crate) highlighting: Highlighting,
     pub(crate) sort_by: Option<Property>,
     pub(crate) order: Order,
     scorer: Scorer,
@@ -63,8 +66,8 @@ pub(crate) enum Property {
 /// The options before their names are looked up.
 #[derive(Default)]
 struct Options<'a> {
-    edition: Edition,
     settings: Settings<'a>,
+    highlighting: Highlighting,
     scorer: Scorer,
     page: Option<Range<usize>>,
     sort_by: Option<(&'a Bytes, Order)>,
@@ -73,6 +76,16 @@ struct Options<'a> {
     shows_scores: bool,
     shows_sort_keys: bool,
     timeout: Option<Duration>,
+}
+
+impl Edition {
+    /// For what the leaders of an earlier format level cannot do.
+    pub(crate) fn require_current(self, subject: &str) -> Result<(), Error> {
+        match self {
+            Edition::Current => Ok(()),
+            Edition::Level6 => Err(Error::new(Feature::RedisSearches.refusal(subject))),
+        }
+    }
 }
 
 impl<'a> Statement<'a> {
@@ -94,7 +107,7 @@ impl<'a> Search<'a> {
             return Err(Error::over_limit("the search", SEARCH_BYTES_MAX, "bytes"));
         }
         let text = arguments.value("FT.SEARCH")?;
-        let options = Options::parse(arguments, edition)?;
+        let options = Options::parse(arguments, schema, edition)?;
         let query = Query::parse(text, schema, &options.settings)?;
         let (sort_by, order) = match options.sort_by {
             Some((name, order)) => (Some(sort_property(name, schema, &query)?), order),
@@ -123,6 +136,7 @@ impl<'a> Search<'a> {
             schema,
             query,
             returned,
+            highlighting: options.highlighting,
             sort_by,
             order,
             scorer: options.scorer,
@@ -131,7 +145,12 @@ impl<'a> Search<'a> {
     }
 
     pub fn has_content(&self) -> bool {
-        !matches!(self.returned, Returned::Nothing)
+        !matches!(self.returned, Returned::Nothing) || !self.highlighting.html_fields.is_empty()
+    }
+
+    /// Those in which its query looks, as positions in the schema.
+    pub fn fields(&self) -> BTreeSet<usize> {
+        self.query.terms.iter().flat_map(|term| term.fields.iter().copied()).collect()
     }
 
     /// Whether the documents must be counted before the matches can be ranked.
@@ -216,19 +235,30 @@ fn sort_property(word: &[u8], schema: &Schema, query: &Query) -> Result<Property
 }
 
 impl<'a> Options<'a> {
-    fn parse(mut arguments: Arguments<'a>, edition: Edition) -> Result<Options<'a>, Error> {
-        let mut options = Options { edition, ..Options::default() };
+    fn parse(
+        mut arguments: Arguments<'a>,
+        schema: &Schema,
+        edition: Edition,
+    ) -> Result<Options<'a>, Error> {
+        let mut options = Options::default();
+        options.settings.edition = edition;
         if edition == Edition::Current {
             options.settings.dialect = Dialect::One;
         }
         while let Some(word) = arguments.next() {
-            options.parse_option(word, &mut arguments)?;
+            options.parse_option(word, &mut arguments, schema)?;
         }
         Ok(options)
     }
 
-    fn parse_option(&mut self, word: &[u8], arguments: &mut Arguments<'a>) -> Result<(), Error> {
+    fn parse_option(
+        &mut self,
+        word: &[u8],
+        arguments: &mut Arguments<'a>,
+        schema: &Schema,
+    ) -> Result<(), Error> {
         let option = &*keyword(word);
+        let edition = self.settings.edition;
         match option {
             "NOCONTENT" => self.omits_content = true,
             "VERBATIM" => self.settings.is_verbatim = true,
@@ -237,7 +267,19 @@ impl<'a> Options<'a> {
             // The count is always exact.
             "WITHCOUNT" | "WITHOUTCOUNT" => {}
             "RETURN" => self.returned = Some(arguments.list(option)?),
-            "LANGUAGE" => arguments.language()?,
+            "LANGUAGE" => {
+                let language = Language::parse(arguments.value(option)?)?;
+                if language != Language::ENGLISH {
+                    edition.require_current("another language than English")?;
+                }
+                self.settings.language = Some(language);
+            }
+            "HIGHLIGHT" | "SUMMARIZE" | HTML_OPTION if edition == Edition::Level6 => {
+                edition.require_current("highlighting")?;
+            }
+            "HIGHLIGHT" => self.highlighting.parse_highlight(arguments, schema)?,
+            "SUMMARIZE" => self.highlighting.parse_summary(arguments, schema)?,
+            HTML_OPTION => self.highlighting.parse_html(arguments, schema)?,
             "LIMIT" => {
                 let offset = arguments.count(option)?;
                 let end = offset.saturating_add(arguments.count(option)?);
@@ -245,6 +287,11 @@ impl<'a> Options<'a> {
                     return Err(Error::over_limit("LIMIT", RESULTS_MAX, "results"));
                 }
                 self.page = Some(offset..end);
+            }
+            "SORTBY" if self.sort_by.is_some() => {
+                return Err(Error::new(
+                    "Multiple SORTBY steps are not allowed: FT.AGGREGATE sorts by several fields",
+                ));
             }
             "SORTBY" => {
                 let name = arguments.value(option)?;
@@ -259,10 +306,10 @@ impl<'a> Options<'a> {
                     "BM25STD.NORM" => Scorer::Normalized,
                     "BM25STD.TANH" => Scorer::Tanh,
                     "DOCSCORE" => Scorer::Document,
-                    "DISMAX" if self.edition == Edition::Level6 => Scorer::Bm25,
+                    "DISMAX" if edition == Edition::Level6 => Scorer::Bm25,
                     other => return Err(Error::unsupported(format!("SCORER {other}"))),
                 };
-                if self.edition == Edition::Current {
+                if edition == Edition::Current {
                     self.scorer = scorer;
                 }
             }
@@ -273,16 +320,15 @@ impl<'a> Options<'a> {
                 self.timeout = Some(if is_longest { TIMEOUT_MAX } else { timeout });
             }
             "DIALECT" => match arguments.count(option)? {
-                1 if self.edition == Edition::Level6 => {
-                    return Err(Error::new(Feature::RedisSearches.refusal("DIALECT 1")));
+                1 => {
+                    edition.require_current("DIALECT 1")?;
+                    self.settings.dialect = Dialect::One;
                 }
-                1 => self.settings.dialect = Dialect::One,
                 2 => self.settings.dialect = Dialect::Two,
                 _ => return Err(Error::unsupported("a DIALECT other than 1 and 2")),
             },
             "FILTER" | "GEOFILTER" | "INKEYS" | "INFIELDS" | "SLOP" | "INORDER" | "NOSTOPWORDS"
-            | "HIGHLIGHT" | "SUMMARIZE" | "EXPANDER" | "EXPLAINSCORE" | "PAYLOAD"
-            | "WITHPAYLOADS" | "FORMAT" => {
+            | "EXPANDER" | "EXPLAINSCORE" | "PAYLOAD" | "WITHPAYLOADS" | "FORMAT" => {
                 return Err(Error::unsupported(format!("{option} of FT.SEARCH")));
             }
             _ => {

@@ -6,8 +6,8 @@ use crate::arguments::{Arguments, invalid, is, keyword, parse_weight};
 use crate::document::Location;
 use crate::error::shown;
 use crate::limits::{DEFINITION_BYTES_MAX, FIELDS_MAX, PREFIXES_MAX};
-use crate::text::{Stopwords, for_each_word};
-use crate::{Error, VectorFormat};
+use crate::text::{Stopwords, for_each_word, stands_alone};
+use crate::{Error, Language, VectorFormat};
 use bytes::Bytes;
 use flotilla_types::{KEY_BYTES_MAX, Key, KeyRange, Space, ValueType};
 use std::collections::BTreeSet;
@@ -23,11 +23,14 @@ pub struct Schema {
     pub fields: Vec<Field>,
     /// The factor of each score, unless the document has its own.
     pub score: f64,
+    /// That of queries and texts, unless they name their own.
+    pub language: Language,
     /// The options that only save space in Redis. They have no effect.
     pub hints: Vec<String>,
     /// The most that it takes during a search.
     pub memory_bytes: usize,
     pub(crate) score_field: Option<Location>,
+    pub(crate) language_field: Option<Location>,
     pub(crate) stopwords: Stopwords,
 }
 
@@ -95,7 +98,8 @@ impl Schema {
     }
 
     pub(crate) fn locations(&self) -> impl Iterator<Item = &Location> {
-        self.fields.iter().map(|field| &field.location).chain(&self.score_field)
+        let others = self.score_field.iter().chain(&self.language_field);
+        self.fields.iter().map(|field| &field.location).chain(others)
     }
 
     /// The prefixes in order, without those that begin with another one. No key has two of them.
@@ -121,7 +125,7 @@ impl Schema {
     /// `None` unless the definition has its own list.
     pub fn own_stopwords(&self) -> Option<impl Iterator<Item = &String>> {
         match &self.stopwords {
-            Stopwords::English => None,
+            Stopwords::English | Stopwords::None => None,
             Stopwords::Own(words) => Some(words.iter()),
         }
     }
@@ -143,18 +147,30 @@ impl Schema {
         })
     }
 
-    /// The distinct words of a text, as an index has them.
+    /// The distinct words of a text that a person has typed. Chinese and Japanese do not show where
+    /// a word ends, so each two neighboring characters count as one.
     pub fn words_of(&self, text: &[u8]) -> BTreeSet<String> {
-        let mut words = BTreeSet::new();
-        let Ok(()) = for_each_word::<!>(text, &self.stopwords, |word| {
-            words.insert(word.to_owned());
+        let mut runs: Vec<Vec<String>> = Vec::new();
+        let mut run_end = None;
+        let Ok(()) = for_each_word::<!>(text, &self.stopwords, |word, bytes| {
+            match runs.last_mut() {
+                Some(run) if stands_alone(word) && run_end == Some(bytes.start) => {
+                    run.push(word.to_owned());
+                }
+                _ => runs.push(vec![word.to_owned()]),
+            }
+            run_end = stands_alone(word).then_some(bytes.end);
             Ok(())
         });
-        words
+        runs.iter().flat_map(|run| run.windows(run.len().min(2)).map(<[_]>::concat)).collect()
     }
 
     pub fn score_field(&self) -> Option<&Bytes> {
         self.score_field.as_ref().map(Location::identifier)
+    }
+
+    pub fn language_field(&self) -> Option<&Bytes> {
+        self.language_field.as_ref().map(Location::identifier)
     }
 
     pub(crate) fn position_of(&self, name: &[u8]) -> Option<usize> {
@@ -170,10 +186,13 @@ impl Schema {
             score: 1.0,
             hints: Vec::new(),
             memory_bytes: arguments.memory_bytes(0),
+            language: Language::ENGLISH,
             score_field: None,
+            language_field: None,
             stopwords: Stopwords::English,
         };
         let mut score_field = None;
+        let mut language_field = None;
         loop {
             let word = arguments.next().ok_or_else(|| Error::new("SCHEMA is missing"))?;
             let option = keyword(word);
@@ -181,7 +200,8 @@ impl Schema {
                 "SCHEMA" => break,
                 "ON" => schema.value_type = parse_value_type(arguments.value("ON")?)?,
                 "PREFIX" => schema.prefixes = parse_prefixes(arguments.list("PREFIX")?)?,
-                "LANGUAGE" => arguments.language()?,
+                "LANGUAGE" => schema.language = Language::parse(arguments.value("LANGUAGE")?)?,
+                "LANGUAGE_FIELD" => language_field = Some(arguments.value("LANGUAGE_FIELD")?),
                 "SCORE" => {
                     let word = arguments.value("SCORE")?;
                     let score = parse_weight(word).filter(|score| *score <= 1.0);
@@ -192,8 +212,9 @@ impl Schema {
                 "MAXTEXTFIELDS" | "NOOFFSETS" | "NOHL" | "NOFIELDS" | "NOFREQS" => {
                     schema.hints.push(option);
                 }
-                "FILTER" | "LANGUAGE_FIELD" | "PAYLOAD_FIELD" | "TEMPORARY" | "SKIPINITIALSCAN"
-                | "INDEXALL" => return Err(Error::unsupported(format!("{option} of FT.CREATE"))),
+                "FILTER" | "PAYLOAD_FIELD" | "TEMPORARY" | "SKIPINITIALSCAN" | "INDEXALL" => {
+                    return Err(Error::unsupported(format!("{option} of FT.CREATE")));
+                }
                 _ => {
                     let word = shown(word);
                     return Err(Error::new(format!("Unknown argument `{word}` before SCHEMA")));
@@ -203,8 +224,11 @@ impl Schema {
         if schema.prefixes.is_empty() {
             schema.prefixes.push(Bytes::new());
         }
-        if let Some(identifier) = score_field {
-            schema.score_field = Some(Location::parse_stored(identifier, schema.value_type)?);
+        let locate = |identifier| Location::parse_stored(identifier, schema.value_type);
+        schema.score_field = score_field.map(locate).transpose()?;
+        schema.language_field = language_field.map(locate).transpose()?;
+        if schema.language != Language::ENGLISH && matches!(schema.stopwords, Stopwords::English) {
+            schema.stopwords = Stopwords::None;
         }
         Ok(schema)
     }
@@ -229,6 +253,11 @@ fn parse_prefixes(words: &[Bytes]) -> Result<Vec<Bytes>, Error> {
 }
 
 impl Field {
+    /// Whether conditions on words can match it.
+    pub fn has_words(&self) -> bool {
+        matches!(self.kind, Kind::Text { .. }) && self.is_indexed
+    }
+
     /// The field of a hash, or the path in a document.
     pub fn identifier(&self) -> &Bytes {
         self.location.identifier()

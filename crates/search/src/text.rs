@@ -1,23 +1,19 @@
-//! Divides text into words, and finds their stems. Any change needs new
-//! [`crate::entry::TERM_RULES`].
+//! Divides text into words. Any change needs new [`crate::entry::TERM_RULES`].
 
 use bytes::Bytes;
-use frostem::{Algorithm, Stemmer};
 use std::borrow::Cow;
 use std::collections::BTreeSet;
+use std::ops::Range;
 use unicode_normalization::char::is_combining_mark;
 use unicode_normalization::{UnicodeNormalization, is_nfc};
 use unicode_properties::{GeneralCategoryGroup, UnicodeGeneralCategory};
-
-/// As in Redis, a shorter word of a stored text is its own stem.
-const STORED_STEM_BYTES_MIN: usize = 4;
-/// Longer ones are not English, and the stemmer would copy them many times.
-const STEMMED_BYTES_MAX: usize = 128;
 
 /// The words that are left out of texts and queries.
 #[derive(Debug)]
 pub(crate) enum Stopwords {
     English,
+    /// The default of all other languages, in which `but` or `was` mean something else.
+    None,
     Own(BTreeSet<String>),
 }
 
@@ -46,6 +42,7 @@ impl Stopwords {
                 | "their" | "then" | "there" | "these" | "they" | "this" | "to" | "was" | "will"
                 | "with"
             ),
+            Stopwords::None => false,
             Stopwords::Own(words) => words.contains(word),
         }
     }
@@ -194,13 +191,14 @@ pub(crate) fn normalize_tag(tag: &[u8], is_case_sensitive: bool) -> Cow<'_, [u8]
     }
 }
 
-/// Visits the words in order, in lower case and NFC.
+/// Visits the words in order, in lower case and NFC, each with its bytes in the text.
 #[inline]
 pub(crate) fn for_each_word<E>(
     mut text: &[u8],
     stopwords: &Stopwords,
-    mut visit: impl FnMut(&str) -> Result<(), E>,
+    mut visit: impl FnMut(&str, Range<usize>) -> Result<(), E>,
 ) -> Result<(), E> {
+    let text_bytes = text.len();
     let mut word = String::new();
     while let Some((effect, mut length)) = first_effect(text) {
         match effect {
@@ -229,20 +227,9 @@ pub(crate) fn for_each_word<E>(
             word = normalize(&unescape(spelled));
         }
         if !stopwords.contains(&word) {
-            visit(&word)?;
+            let end = text_bytes - text.len();
+            visit(&word, end - length..end)?;
         }
     }
     Ok(())
-}
-
-/// The stem of a query's word. It begins with the same byte.
-pub(crate) fn stem(word: &str) -> Cow<'_, str> {
-    let is_stemmed =
-        word.len() <= STEMMED_BYTES_MAX && word.starts_with(|first: char| first.is_alphabetic());
-    if is_stemmed { Stemmer::new(Algorithm::English).stem(word) } else { Cow::Borrowed(word) }
-}
-
-/// Like [`stem`], for a word of a stored text.
-pub(crate) fn stored_stem(word: &str) -> Cow<'_, str> {
-    if word.len() < STORED_STEM_BYTES_MIN { Cow::Borrowed(word) } else { stem(word) }
 }

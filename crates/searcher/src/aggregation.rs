@@ -8,7 +8,7 @@ use bytes::Bytes;
 use flotilla_search::aggregate::{
     Aggregation, Chosen, Fusion, Gathered, Page, Table, TableBuilder, Value,
 };
-use flotilla_search::{Answer, Hit, Metric, Output, Scan, Statement, Step};
+use flotilla_search::{Answer, Metric, Output, Scan, Statement, Step};
 use flotilla_types::{Key, Timestamp};
 use futures_util::future::try_join;
 use std::cell::RefCell;
@@ -118,13 +118,15 @@ impl Searcher<'_> {
                 Some(Ranked::Fused { both, metric, page, content }) => {
                     let rankings =
                         evaluation.rank_both(views, both.each_ref(), time, Versions::Needed);
-                    let fused = Fusion::default().fuse(rankings.await?, *metric);
+                    let rankings = rankings.await?;
+                    let rejected = rankings[0].rejected;
+                    let fused = Fusion::default().fuse(rankings.map(|own| own.hits), *metric);
                     let total = fused.len() as u64;
                     let hits = fused.into_iter().map(|one| one.hit);
                     let hits = Vec::from_iter(hits.skip(page.start).take(page.len()));
                     let contents = RefCell::default();
                     load_contents(views, content, &hits, &contents, &memory).await?;
-                    Results { total, hits, contents: contents.into_inner() }
+                    Results { total, rejected, hits, contents: contents.into_inner() }
                 }
             };
             Ok((results, counts))
@@ -145,7 +147,7 @@ impl Evaluation<'_> {
             None => aggregation.choose(self.collect(views, statement, time, versions).await?.hits),
             Some(hybrid) => {
                 let both = self.rank_both(views, [statement, &hybrid.by_vector], time, versions);
-                hybrid.fusion.fuse(both.await?, hybrid.metric)
+                hybrid.fusion.fuse(both.await?.map(|own| own.hits), hybrid.metric)
             }
         })
     }
@@ -156,10 +158,10 @@ impl Evaluation<'_> {
         both: [&Statement<'_>; 2],
         time: Timestamp,
         versions: Versions,
-    ) -> Result<[Vec<Hit>; 2], Setback> {
+    ) -> Result<[Results; 2], Setback> {
         let [first, second] = both.map(|one| self.collect(views, one, time, versions));
         let (first, second) = try_join(first, second).await?;
-        Ok([first.hits, second.hits])
+        Ok([first, second])
     }
 }
 

@@ -1,4 +1,4 @@
-//! Creates, reads and drops the definitions of indexes.
+//! Creates, reads, alters and drops the definitions of indexes.
 
 use crate::{Error, Searcher};
 use bytes::Bytes;
@@ -10,7 +10,7 @@ use flotilla_protocol::request::FailureReason;
 use flotilla_protocol::scan::{PageFill, ScanRequest};
 use flotilla_protocol::search::SearchRead;
 use flotilla_search::limits::NAME_BYTES_MAX;
-use flotilla_search::{Definition, Kind};
+use flotilla_search::{Alias, Definition, Kind, Language, Schema};
 use flotilla_types::index::IndexId;
 use flotilla_types::{
     Change, Condition, Key, KeyAccess, KeyRange, Match, Mutation, MutationResult, Rights, Space,
@@ -18,20 +18,22 @@ use flotilla_types::{
 };
 use std::ops::Deref;
 
-/// In one database. Clients that create indexes at the same time can exceed it by their number.
+/// In one database, with their aliases. Clients that create indexes at the same time can exceed it by their number.
 const INDEXES_MAX: u64 = 1_000;
 const PAGE_BYTES: u32 = 256 << 10;
 
 pub struct Index {
-    definition: Definition,
+    pub(crate) definition: Definition,
     /// That of its row, or 0 before it has one.
-    version: Version,
+    pub(crate) version: Version,
+    /// The one by which it was loaded.
+    pub alias: Option<Bytes>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
     Search,
-    /// To create or drop it.
+    /// To create, alter or drop it, or to change its aliases.
     Change,
 }
 
@@ -52,38 +54,39 @@ impl Index {
         })
     }
 
-    /// Fails unless the index has existed ever since it was loaded.
+    /// Fails unless the index still exists with the same schema, and the alias is still its own.
     pub(crate) fn check_row(&self, row: Option<Row>) -> Result<(), Error> {
-        if row.is_some_and(|row| row.version == self.version) {
-            Ok(())
-        } else {
-            Err(Error::Absent(self.name.clone()))
+        let row = row.ok_or(Error::Changed)?;
+        if row.version == self.version {
+            return Ok(());
         }
+        // Any of its aliases changes the row.
+        let is_same = |present: Definition| {
+            present.id == self.id && self.alias.iter().all(|own| present.aliases.contains(own))
+        };
+        let is_same = Definition::decode(&self.key(), row.value).is_ok_and(is_same);
+        if is_same { Ok(()) } else { Err(Error::Changed) }
+    }
+
+    pub(crate) fn of_row(key: &Key, Row { version, value, .. }: Row) -> Result<Index, Error> {
+        Ok(Index { definition: Definition::decode(key, value)?, version, alias: None })
     }
 }
 
 impl Searcher<'_> {
     /// The index does not exist before [`Searcher::create`]. `words` are those of `FT.CREATE`.
     pub fn define(&self, database: Space, name: Bytes, words: Vec<Bytes>) -> Result<Index, Error> {
-        let id = IndexId(u128::from(self.random_number()) << 64 | u128::from(self.random_number()));
-        Ok(Index { definition: Definition::new(id, database, name, words)?, version: Version(0) })
+        let definition = Definition::new(self.new_id(), database, name, words)?;
+        Ok(Index { definition, version: Version(0), alias: None })
+    }
+
+    fn new_id(&self) -> IndexId {
+        IndexId(u128::from(self.random_number()) << 64 | u128::from(self.random_number()))
     }
 
     pub async fn create(&self, index: &Index) -> Result<(), Error> {
-        for field in &index.schema.fields {
-            if let Kind::Vector(format) = &field.kind
-                && format.precision.bytes() < 4
-            {
-                self.check_level(&format!("the vector type {}", format.precision.name()))?;
-            }
-        }
-        let range = Definition::range_of(index.database);
-        let count = KeyPages::new(&*self.node, range, TimeLimit::PerRequest(self.timeout)).count();
-        let is_full = count.await? >= INDEXES_MAX;
-        if is_full && self.request(requests::get(index.key())).await?.row.is_none() {
-            let error = format!("the database has reached the limit of {INDEXES_MAX} indexes");
-            return Err(Error::Refused(error));
-        }
+        self.check_level_of(&index.schema)?;
+        self.check_room(index.database, &index.key()).await?;
         let put = Mutation::put(index.key(), index.encode());
         let put = Mutation { condition: Condition::IF_ABSENT, ..put };
         match self.request(requests::write(put)).await {
@@ -102,15 +105,51 @@ impl Searcher<'_> {
         Ok(())
     }
 
-    /// The read is linearizable and never cached.
+    /// Adds the fields in these words of `FT.ALTER`. With its new id, the index is built again.
+    pub async fn alter(&self, index: &Index, added: &[Bytes]) -> Result<Definition, Error> {
+        self.check_level("a new field")?;
+        let longer = index.with_fields(self.new_id(), added)?;
+        let put = Mutation::put(index.key(), longer.encode());
+        let put = Mutation { condition: if_version(index.version), ..put };
+        if let MutationResult::ConditionFailed { .. } = self.request(requests::write(put)).await? {
+            return Err(Error::Changed);
+        }
+        self.tell_leaders();
+        Ok(longer)
+    }
+
+    fn check_level_of(&self, schema: &Schema) -> Result<(), Error> {
+        if schema.language != Language::ENGLISH || schema.language_field().is_some() {
+            self.check_level("another language than English")?;
+        }
+        for field in &schema.fields {
+            if let Kind::Vector(format) = &field.kind
+                && format.precision.bytes() < 4
+            {
+                self.check_level(&format!("the vector type {}", format.precision.name()))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails if the row of this index or alias would be one too many.
+    pub(crate) async fn check_room(&self, database: Space, key: &Key) -> Result<(), Error> {
+        let range = Definition::range_of(database);
+        let count = KeyPages::new(&*self.node, range, TimeLimit::PerRequest(self.timeout)).count();
+        let is_full = count.await? >= INDEXES_MAX;
+        if is_full && self.request(requests::get(key.clone())).await?.row.is_none() {
+            let error = format!("the database has reached the limit of {INDEXES_MAX} indexes");
+            return Err(Error::Refused(error + " and aliases"));
+        }
+        Ok(())
+    }
+
+    /// Finds it by its name or by an alias. The read is linearizable and never cached.
     pub async fn load(&self, database: Space, name: Bytes) -> Result<Index, Error> {
         if name.len() > NAME_BYTES_MAX {
             return Err(Error::Absent(name.slice(..NAME_BYTES_MAX)));
         }
-        let key = Definition::key_of(database, &name);
-        let row = self.request(requests::get(key.clone())).await?.row;
-        let Row { version, value, .. } = row.ok_or(Error::Absent(name))?;
-        Ok(Index { definition: Definition::decode(&key, value)?, version })
+        self.resolve(database, &name).await?.index.ok_or(Error::Absent(name))
     }
 
     /// In the order of their names.
@@ -131,20 +170,22 @@ impl Searcher<'_> {
             };
             let page = self.request(requests::scan(request)).await?;
             for item in page.items {
-                let definition = Definition::decode(&item.key, item.value.unwrap_or_default())?;
-                visit(Index { definition, version: item.version });
+                let row = item.value.unwrap_or_default();
+                if Alias::decode(&row).is_none() {
+                    let definition = Definition::decode(&item.key, row)?;
+                    visit(Index { definition, version: item.version, alias: None });
+                }
             }
             rest = page.rest;
         }
         Ok(())
     }
 
-    /// A new index with the same name may have other prefixes, so it stays.
+    /// Its aliases end with it.
     pub async fn remove(&self, index: &Index) -> Result<(), Error> {
-        let delete = requests::write(delete_if(index.key(), index.version));
-        if self.request(delete).await? != (MutationResult::Deleted { deleted: true }) {
-            return Err(Error::Absent(index.name.clone()));
-        }
+        let mut deletes = self.deletes_of_aliases(index).await?;
+        deletes.push(Mutation::new(index.key(), Change::Delete));
+        self.commit(vec![(index.key(), Some(index.version))], deletes).await?;
         self.tell_leaders();
         Ok(())
     }
@@ -161,7 +202,9 @@ impl Searcher<'_> {
 
 /// Deletes the key only while it has this version.
 pub(crate) fn delete_if(key: Key, version: Version) -> Mutation {
-    let if_match = Some(Match::Versions([version].into()));
-    let condition = Condition { if_match, if_none_match: None };
-    Mutation { condition, ..Mutation::new(key, Change::Delete) }
+    Mutation { condition: if_version(version), ..Mutation::new(key, Change::Delete) }
+}
+
+fn if_version(version: Version) -> Condition {
+    Condition { if_match: Some(Match::Versions([version].into())), if_none_match: None }
 }

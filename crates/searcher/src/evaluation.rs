@@ -57,6 +57,8 @@ pub enum Versions {
 pub struct Results {
     /// Over all pages.
     pub total: u64,
+    /// The keys of the index that do not fit its schema, whatever the query.
+    pub rejected: u64,
     pub hits: Vec<Hit>,
     /// Empty if the search asks for none.
     pub contents: BTreeMap<Key, Content>,
@@ -287,6 +289,7 @@ impl<'a> Evaluation<'a> {
         let contents = RefCell::new(BTreeMap::new());
         let content_bytes = Cell::new(0);
         let matches = Cell::new(0);
+        let rejected = Cell::new(0);
         let output = if is_current {
             Output::Ranked { statistics, has_versions: versions == Versions::Needed }
         } else {
@@ -300,6 +303,7 @@ impl<'a> Evaluation<'a> {
         };
         let add = async |scanned: Scanned, _| {
             matches.update(|matches| matches + scanned.matches);
+            rejected.update(|rejected| rejected + scanned.rejected);
             for (hit, content) in scanned.hits.iter().zip(scanned.contents) {
                 if content_bytes.get() < EARLY_CONTENT_BYTES_MAX {
                     content_bytes.update(|bytes| bytes + content.bytes());
@@ -317,7 +321,7 @@ impl<'a> Evaluation<'a> {
         let hits = ranking.into_inner().into_page();
 
         load_contents(views, statement, &hits, &contents, &memory).await?;
-        Ok(Results { total, hits, contents: contents.into_inner() })
+        Ok(Results { total, rejected: rejected.get(), hits, contents: contents.into_inner() })
     }
 }
 

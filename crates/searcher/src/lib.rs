@@ -4,17 +4,19 @@
 //!
 //! | Module | Content |
 //! |---|---|
-//! | `definitions` | creates, reads and drops indexes |
+//! | `definitions`, `aliases` | creates, reads, alters and drops indexes; their further names |
 //! | `views` | the two rounds that give all shards one moment; the steps on their views |
 //! | `evaluation` | repeats a search until it is exact, and merges the results of the shards |
 //! | `aggregation` | pipelines, facets and fused rankings |
 
 mod aggregation;
+mod aliases;
 mod definitions;
 mod evaluation;
 mod views;
 
 pub use aggregation::{Facets, Ranked, TagCounts};
+pub use aliases::AliasChange;
 pub use definitions::{Access, Index};
 pub use evaluation::{Counts, Results, Versions};
 
@@ -48,6 +50,9 @@ pub enum Error {
     /// With the name of the index.
     Absent(Bytes),
     Exists,
+    /// The name no longer stands for the index as it was loaded. Nothing has happened, so the
+    /// caller loads it again, and repeats its work.
+    Changed,
     Failed(Failure),
 }
 

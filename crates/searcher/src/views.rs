@@ -151,8 +151,8 @@ impl<'a> Views<'a> {
         setback.map_or(Ok(views), Err)
     }
 
-    /// The second round. It also checks that the index still exists, because a flush or
-    /// `FT.DROPINDEX DD` deletes its documents one after the other.
+    /// The second round. It also checks that the name still stands for the index, because a flush,
+    /// `FT.DROPINDEX DD` or the client that has moved an alias deletes documents one by one.
     pub(crate) async fn check(&mut self) -> Result<(), Setback> {
         let definition = self.send(requests::get(self.request.index.key()));
         let mut needs_round = self.shards.len() > 1;

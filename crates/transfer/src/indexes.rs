@@ -28,6 +28,8 @@ struct Listed {
     exact_name: Option<Word>,
     /// A node of 0.7.0 lacks them.
     arguments: Option<Vec<Word>>,
+    #[serde(default)]
+    aliases: Vec<Word>,
 }
 
 /// The line for an index that cannot be copied.
@@ -36,7 +38,7 @@ pub(crate) fn left_out(space: Space, name: &[u8], reason: impl std::fmt::Display
 }
 
 /// The error is the line for an index that this release would refuse.
-pub(crate) fn check(Index { space, name, arguments }: &Index) -> Result<(), String> {
+pub(crate) fn check(Index { space, name, arguments, .. }: &Index) -> Result<(), String> {
     let parsed = Definition::new(IndexId(0), *space, name.clone(), arguments.clone());
     parsed.map(drop).map_err(|error| left_out(*space, name, error))
 }
@@ -47,11 +49,13 @@ impl ClusterIndexes {
         let request = Request::new(Method::GET, "/v1/indexes").in_database(space);
         let body = self.send(&request).await?.into_success()?.body;
         let list: List = serde_json::from_slice(&body).context("invalid response")?;
-        let convert = |Listed { name, exact_name, arguments }| {
+        let convert = |Listed { name, exact_name, arguments, aliases }| {
             let Word(name) = exact_name.unwrap_or(name);
             let reason = "this node does not show all its options: upgrade it, or export a backup";
             let arguments = arguments.ok_or_else(|| left_out(space, &name, reason))?;
-            Ok(Index { space, name, arguments: arguments.into_iter().map(|word| word.0).collect() })
+            let [arguments, aliases] =
+                [arguments, aliases].map(|all| all.into_iter().map(|word| word.0).collect());
+            Ok(Index { space, name, arguments, aliases })
         };
         Ok(list.indexes.into_iter().map(convert).collect())
     }
@@ -63,10 +67,24 @@ impl ClusterIndexes {
         self.send(&request_for(Method::PUT, index).body(body)).await
     }
 
-    /// It need not exist.
+    /// Whether an index or an alias has this name.
+    pub(crate) async fn has_name(&self, space: Space, name: &[u8]) -> anyhow::Result<bool> {
+        let request = Request::new(Method::GET, format!("/v1/indexes/{}", encode_segment(name)));
+        Ok(!has_code(&self.send(&request.in_database(space)).await?, ErrorCode::IndexAbsent))
+    }
+
+    pub(crate) async fn set_alias(&self, alias: &[u8], index: &Index) -> anyhow::Result<Response> {
+        let body = serde_json::json!({"index": Word(index.name.clone())}).to_string();
+        let request = Request::new(Method::PUT, format!("/v1/aliases/{}", encode_segment(alias)));
+        self.send(&request.in_database(index.space).body(body)).await
+    }
+
+    /// It need not exist, and an alias with its name stays.
     pub(crate) async fn remove(&self, index: &Index) -> anyhow::Result<()> {
         let response = self.send(&request_for(Method::DELETE, index)).await?;
-        if !has_code(&response, ErrorCode::IndexAbsent) {
+        if !has_code(&response, ErrorCode::IndexAbsent)
+            && !has_code(&response, ErrorCode::NameTaken)
+        {
             response.into_success()?;
         }
         Ok(())

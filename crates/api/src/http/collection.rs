@@ -32,6 +32,8 @@ pub struct CollectionPut {
 pub struct ItemParameters {
     pub limit: Option<u32>,
     pub cursor: Option<ItemCursor>,
+    /// A stream begins with its groups, and not with its entries.
+    pub skips_entries: bool,
     /// All stored rows instead of items.
     pub wants_rows: bool,
 }
@@ -64,6 +66,7 @@ impl ItemParameters {
         Ok(ItemParameters {
             limit: query.value("limit").map(|value| parse_limit(value, LIMIT_MAX)).transpose()?,
             cursor: given(query, "cursor").map(decode).transpose()?,
+            skips_entries: query.switch("groups")?.unwrap_or(false),
             wants_rows: query.switch("rows")?.unwrap_or(false),
         })
     }

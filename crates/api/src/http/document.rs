@@ -27,7 +27,8 @@ pub fn parse_document(text: &[u8], bytes_max: usize) -> Result<Bytes, Problem> {
 /// # Errors
 /// Like [`parse_document`].
 pub fn put_document(text: &[u8], ttl: Option<Ttl>, bytes_max: usize) -> Result<Change, Problem> {
-    let text = parse_document(text, bytes_max)?;
+    // Editors on Windows begin a file with this byte order mark.
+    let text = parse_document(text.trim_prefix("\u{feff}".as_bytes()), bytes_max)?;
     let lifetime = ttl.map_or(Lifetime::Clear, Lifetime::Set);
     Ok(Change::Edit(Box::new(Edit::store(Tag::of(ValueType::Json), &[], &text, lifetime))))
 }

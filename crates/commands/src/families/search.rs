@@ -11,6 +11,18 @@ commands! {
             "index [ON HASH|JSON] [PREFIX count prefix...] [option...] SCHEMA field type...",
             "Defines an index",
             Parse(|a| on_index(a, IndexAction::Create(a.words[1..].to_vec())));
+        "ft.alter", -6, NONE, [WRITE, NO_MULTI, NO_SCRIPT], "index SCHEMA ADD field type...",
+            "Adds fields to an index, which is built again", Parse(alter);
+        "ft.aliasadd", 3, NONE, [WRITE, NO_MULTI, NO_SCRIPT], "alias index",
+            "Gives an index another name",
+            Parse(|a| on_index(a, IndexAction::AddAlias(a.words[1].clone())));
+        "ft.aliasupdate", 3, NONE, [WRITE, NO_MULTI, NO_SCRIPT], "alias index",
+            "Adds an alias, or moves it to this index at one moment",
+            Parse(|a| on_index(a, IndexAction::UpdateAlias(a.words[1].clone())));
+        "ft.aliasdel", 2, NONE, [WRITE, NO_MULTI, NO_SCRIPT], "alias", "Deletes an alias",
+            Parse(|a| on_index(a, IndexAction::DeleteAlias));
+        "ft.aliaslist", 2, NONE, [READ_ONLY, NO_MULTI, NO_SCRIPT, VERBOSE], "index",
+            "Returns the aliases of an index", Parse(|a| on_index(a, IndexAction::ListAliases));
         "ft.search", -3, NONE, [READ_ONLY, NO_MULTI, NO_SCRIPT, VERBOSE], "index query [option...]",
             "Returns the hashes or documents that matched at one moment",
             Parse(|a| on_index(a, IndexAction::Search(a.words[1..].to_vec())));
@@ -42,6 +54,18 @@ commands! {
 fn on_index(arguments: &Arguments, action: IndexAction) -> ParseResult {
     let name = arguments.words[0].clone();
     Ok(Parsed::Search(Box::new(SearchCommand::OnIndex { name, action })))
+}
+
+fn alter(arguments: &Arguments) -> ParseResult {
+    match &arguments.words[1..] {
+        [schema, add, fields @ ..] if is(schema, "schema") && is(add, "add") => {
+            on_index(arguments, IndexAction::Alter(fields.to_vec()))
+        }
+        [option, ..] if is(option, "skipinitialscan") => Err(Value::error(
+            "SKIPINITIALSCAN of FT.ALTER is not supported: an index always covers all its keys",
+        )),
+        _ => Err(Value::error("expected SCHEMA ADD after the name of the index")),
+    }
 }
 
 fn cursor(arguments: &Arguments) -> ParseResult {

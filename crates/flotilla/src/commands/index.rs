@@ -1,16 +1,15 @@
-//! `flotilla index`: creates, lists and drops the indexes for searches.
+//! `flotilla index`: creates, lists, alters and drops the indexes for searches, and their aliases.
 
 use super::cluster::indexes::{INCOMPLETE, figures, halts};
 use super::cluster::table::{header, short_cell, table};
 use anyhow::Context;
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
-use flotilla_api::http::encode_segment;
+use flotilla_api::http::{Word, encode_segment};
 use flotilla_client::{Method, Request};
 use flotilla_console::output::{print_json, print_line, print_text, warn};
 use flotilla_console::{CommandError, Database, Target};
 use flotilla_protocol::status::IndexStatus;
-use flotilla_types::Space;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use std::fs::File;
@@ -44,8 +43,18 @@ Examples:
     Create(CreateArgs),
     /// List the indexes of a database, with their sizes and progress.
     List(ListArgs),
-    /// Drop an index. Its keys stay.
+    /// Add fields to an index. It is built again, and its searches are slow until then.
+    Alter(AlterArgs),
+    /// Drop an index and its aliases. Its keys stay.
     Drop(IndexTarget),
+    /// Give an index another name, or move that name to it from another index.
+    #[command(after_help = "Example:
+  flotilla index create bikes-2 --prefix bike: --language german about=text
+  flotilla index list    # until its backfill is complete
+  flotilla index alias bikes bikes-2")]
+    Alias(AliasArgs),
+    /// Delete an alias. Its index stays.
+    Unalias(UnaliasArgs),
 }
 
 /// The index of a command.
@@ -73,9 +82,44 @@ struct CreateArgs {
     /// Cover hashes instead of JSON documents.
     #[arg(long)]
     hashes: bool,
+    /// The language of the texts, such as german or chinese [default: english].
+    #[arg(long, value_name = "NAME")]
+    language: Option<String>,
+    /// The member or field in which a key names its own language.
+    #[arg(long, value_name = "NAME")]
+    language_field: Option<String>,
     /// Read the definition as JSON from a file, or with - from standard input.
-    #[arg(long, conflicts_with_all = ["fields", "prefix", "hashes"])]
+    #[arg(long, conflicts_with_all = ["fields", "prefix", "hashes", "language", "language_field"])]
     file: Option<PathBuf>,
+}
+
+#[derive(Args, Debug)]
+struct AlterArgs {
+    #[command(flatten)]
+    index: IndexTarget,
+    /// The new fields, as for `flotilla index create`.
+    #[arg(value_name = "FIELD", value_parser = parse_field, required = true)]
+    fields: Vec<Field>,
+}
+
+#[derive(Args, Debug)]
+struct AliasArgs {
+    /// The name for searches.
+    #[arg(value_parser = NonEmptyStringValueParser::new())]
+    alias: String,
+    #[command(flatten)]
+    index: IndexTarget,
+}
+
+#[derive(Args, Debug)]
+struct UnaliasArgs {
+    /// The name of the alias.
+    #[arg(value_parser = NonEmptyStringValueParser::new())]
+    alias: String,
+    #[command(flatten)]
+    database: Database,
+    #[command(flatten)]
+    target: Target,
 }
 
 #[derive(Args, Debug)]
@@ -104,6 +148,8 @@ struct List {
 struct Listed {
     name: String,
     definition: Value,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    aliases: Vec<Word>,
     /// From the status of the cluster, which has a new index only after a moment.
     status: Option<IndexStatus>,
 }
@@ -113,6 +159,21 @@ impl IndexArgs {
         match self.command {
             IndexCommand::Create(args) => args.run().await?,
             IndexCommand::List(args) => args.run().await?,
+            IndexCommand::Alter(AlterArgs { index, fields }) => {
+                let body = json!({"fields": object_of(&fields)?}).to_string();
+                index.target.send(&index.request(Method::POST, "/fields").body(body)).await?;
+                print_line(&format!("the index {} is built again with these fields", index.index))?;
+            }
+            IndexCommand::Alias(AliasArgs { alias, index }) => {
+                let request = alias_request(Method::PUT, &alias, &index.database);
+                let body = json!({"index": index.index}).to_string();
+                index.target.send_with_retries(&request.body(body)).await?;
+                print_line(&format!("{alias} now stands for the index {}", index.index))?;
+            }
+            IndexCommand::Unalias(UnaliasArgs { alias, database, target }) => {
+                target.send(&alias_request(Method::DELETE, &alias, &database)).await?;
+                print_line(&format!("deleted the alias {alias}"))?;
+            }
             IndexCommand::Drop(index) => {
                 index.target.send(&index.request(Method::DELETE, "")).await?;
                 print_line(&format!("dropped the index {}", index.index))?;
@@ -129,9 +190,15 @@ impl IndexTarget {
         Request::new(method, path).in_database(self.database.space())
     }
 
-    pub(super) async fn name_rejected_key(&self) {
-        name_rejected_key(&self.target, &self.index, self.database.space()).await;
+    /// For hints, so a failure is ignored.
+    pub(super) async fn get(&self, rest: &str) -> Option<Value> {
+        get_json(&self.target, &self.request(Method::GET, rest)).await
     }
+}
+
+fn alias_request(method: Method, alias: &str, database: &Database) -> Request {
+    let path = format!("/v1/aliases/{}", encode_segment(alias.as_bytes()));
+    Request::new(method, path).in_database(database.space())
 }
 
 impl CreateArgs {
@@ -152,15 +219,28 @@ impl CreateArgs {
     }
 
     fn definition(&self) -> Result<Value, CommandError> {
-        let mut fields = Map::new();
-        for Field { name, options } in &self.fields {
-            if fields.insert(name.clone(), options.clone().into()).is_some() {
-                return Err(CommandError::Usage(format!("repeated field {name:?}: give it once")));
+        let key_type = if self.hashes { "hash" } else { "json" };
+        let fields = object_of(&self.fields)?;
+        let mut definition = json!({"type": key_type, "prefixes": self.prefix, "fields": fields});
+        for (name, value) in
+            [("language", &self.language), ("language_field", &self.language_field)]
+        {
+            if let Some(value) = value {
+                definition[name] = value.as_str().into();
             }
         }
-        let key_type = if self.hashes { "hash" } else { "json" };
-        Ok(json!({"type": key_type, "prefixes": self.prefix, "fields": fields}))
+        Ok(definition)
     }
+}
+
+fn object_of(fields: &[Field]) -> Result<Map<String, Value>, CommandError> {
+    let mut object = Map::new();
+    for Field { name, options } in fields {
+        if object.insert(name.clone(), options.clone().into()).is_some() {
+            return Err(CommandError::Usage(format!("repeated field {name:?}: give it once")));
+        }
+    }
+    Ok(object)
 }
 
 fn read(file: &Path) -> std::io::Result<Vec<u8>> {
@@ -210,27 +290,42 @@ impl ListArgs {
             ["INDEX", "TYPE", "PREFIXES", "DOCUMENTS", "REJECTED", "SIZE", "LAG", "BACKFILL"];
         let mut rows = vec![header(names)];
         rows.extend(list.indexes.iter().map(Listed::row));
+        if list.indexes.iter().any(|index| !index.aliases.is_empty()) {
+            rows[0].push("ALIASES".to_owned());
+            for (row, Listed { aliases, .. }) in rows[1..].iter_mut().zip(&list.indexes) {
+                let names = aliases.iter().map(|alias| IndexStatus::name_of(&alias.0));
+                row.push(short_cell(&Vec::from_iter(names).join(" ")));
+            }
+        }
         print_text(&table(&rows))?;
         for (halt, advice) in halts(&reported) {
             warn(format!("{halt}: {advice}"));
         }
         let rejects = |index: &&Listed| index.status.as_ref().is_some_and(|own| own.rejected > 0);
         for Listed { name, .. } in list.indexes.iter().filter(rejects).take(EXAMPLES_MAX) {
-            name_rejected_key(&self.target, name, database).await;
+            let path = format!("/v1/indexes/{}", encode_segment(name.as_bytes()));
+            let request = Request::new(Method::GET, path).in_database(database);
+            if let Some(index) = get_json(&self.target, &request).await {
+                name_rejected_key(&index);
+            }
         }
         Ok(())
     }
 }
 
-/// Warns if the index has a rejected key. This is only a hint, so a failure is ignored.
-async fn name_rejected_key(target: &Target, name: &str, database: Space) -> Option<()> {
-    let path = format!("/v1/indexes/{}", encode_segment(name.as_bytes()));
-    let response =
-        target.send(&Request::new(Method::GET, path).in_database(database)).await.ok()?;
-    let index: Value = serde_json::from_slice(&response.body).ok()?;
-    let example = &index["rejected_example"];
+async fn get_json(target: &Target, request: &Request) -> Option<Value> {
+    serde_json::from_slice(&target.send(request).await.ok()?.body).ok()
+}
+
+/// Warns if the details of an index have a rejected key.
+pub(super) fn name_rejected_key(index: &Value) -> Option<()> {
+    let (name, example) = (index["name"].as_str()?, &index["rejected_example"]);
     let (key, cause) = (example["key"].as_str()?, example["cause"].as_str()?);
-    warn(format!("the index {name:?} rejects {key:?}: {}", cause.escape_debug()));
+    let others = match index["rejected"].as_u64()? {
+        ..=1 => String::new(),
+        count => format!("{count} keys, such as "),
+    };
+    warn(format!("the index {name:?} rejects {others}{key:?}: {}", cause.escape_debug()));
     Some(())
 }
 

@@ -35,6 +35,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "search_pipeline", run: search::pipeline, seeds: search::pipeline_seeds },
     Target { name: "search_expression", run: search::expression, seeds: search::expression_seeds },
     Target { name: "search_hash", run: search::hash, seeds: search::hash_seeds },
+    Target { name: "search_stems", run: search::stems, seeds: search::stem_seeds },
     Target { name: "search_segment", run: search::segment, seeds: search::segment_seeds },
     Target { name: "lua_script", run: lua::script, seeds: lua::script_seeds },
     Target { name: "lua_cjson", run: lua::cjson, seeds: lua::cjson_seeds },

@@ -3,7 +3,8 @@
 use bytes::Bytes;
 use flotilla_search::testing::{MemoryCluster, MemoryShard};
 use flotilla_search::{
-    Answer, Changes, Definition, Edition, Output, Scale, Scan, Schema, Step, Task, Work, audit,
+    Answer, Changes, Definition, Edition, Language, Output, Scale, Scan, Schema, Step, Task, Work,
+    audit,
 };
 use flotilla_types::index::{IndexId, IndexPart};
 use flotilla_types::{Key, KeyHead, Space, Stored, Tag, Timestamp, ValueType, Version};
@@ -142,7 +143,29 @@ pub(super) fn query_seeds() -> Vec<Vec<u8>> {
         "run* | (@w:\"running foxes\" -@t:{x|*c|\"\"}) ~fox=>{$weight: 2}\nWITHSCORES",
         "@n:[(0 +inf] @n!=3 -ismissing(@n) @g:[1 2 3 km]\nSORTBY\nn\nDESC\nLIMIT\n0\n5",
         "(@t:{$p})=>[KNN 3 @v $v AS d]\nPARAMS\n4\np\na\nv\nabcd\nRETURN\n4\nd\n$.w\nAS\nx",
+        "%runing% | %%fox%% \"running foxes\"\nLANGUAGE\ngerman\nHIGHLIGHT\nSUMMARIZE\nLEN\n1\nFRAGS\n2",
         "@v:[VECTOR_RANGE 2 $v]=>{$YIELD_DISTANCE_AS: d}\nPARAMS\n2\nv\nabcd\nDIALECT\n2",
+    ];
+    seeds.map(Vec::from).into()
+}
+
+/// Each stemmer gets each word.
+pub(super) fn stems(input: &[u8]) {
+    for word in String::from_utf8_lossy(input).to_lowercase().split_whitespace() {
+        for language in Language::all() {
+            assert!(!language.stem(word).is_empty(), "{word} in {}", language.name());
+        }
+    }
+}
+
+pub(super) fn stem_seeds() -> Vec<Vec<u8>> {
+    let seeds = [
+        "Dateien größeren bibliothèques l'été canciones informações İstanbul'dakiler kitapları",
+        "tiedostoissa fájlokban bhfuinneog mempermainkan nejkrásnějšími najpiękniejszych gražiausių",
+        "файлами её красивейшими найкращими најлепшим",
+        "αρχείων αντιθετε ισαμε καθεστώτων γιαγιάδες",
+        "والمكتبات فاستخدمناها کتاب‌هایشان געשריבענע գրքերից",
+        "पुस्तकालयों किताबहरूलाई புத்தகங்களில் எக்காலத்திலும்",
     ];
     seeds.map(Vec::from).into()
 }

@@ -88,6 +88,11 @@ impl Browser {
         Ok(browser)
     }
 
+    /// A test cluster has its own authority, which the browser does not know.
+    pub fn accept_any_certificate(&mut self) -> anyhow::Result<()> {
+        self.call("Security.setIgnoreCertificateErrors", json!({"ignore": true})).map(drop)
+    }
+
     pub fn open(&mut self, url: &str) -> anyhow::Result<()> {
         let result = self.call("Page.navigate", json!({"url": url}))?;
         ensure!(result.get("errorText").is_none(), "{url}: {}", result["errorText"]);
@@ -153,6 +158,21 @@ impl Browser {
     pub fn click(&mut self, selector: &str) -> anyhow::Result<()> {
         self.evaluate(&format!("document.querySelector({}).click()", json!(selector)))?;
         Ok(())
+    }
+
+    /// Presses or releases the button of the mouse over an element.
+    pub fn use_mouse(&mut self, selector: &str, event: &str) -> anyhow::Result<()> {
+        let mut params = self.evaluate(&format!(
+            "(({{x, y, width, height}}) => ({{x: x + width / 2, y: y + height / 2}}))\
+             (document.querySelector({}).getBoundingClientRect())",
+            json!(selector)
+        ))?;
+        for (name, value) in
+            [("type", json!(event)), ("button", json!("left")), ("clickCount", json!(1))]
+        {
+            params[name] = value;
+        }
+        self.call("Input.dispatchMouseEvent", params).map(drop)
     }
 
     /// Presses a key without a character, such as `ArrowRight`.

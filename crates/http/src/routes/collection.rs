@@ -10,13 +10,15 @@ use bytes::Bytes;
 use flotilla_api::http::{ItemCursor, ItemParameters, write_json_string};
 use flotilla_api::{ErrorCode, Problem};
 use flotilla_commands::collections::summarize;
-use flotilla_commands::transfer::{Cursor, Item, write_items};
+use flotilla_commands::transfer::{Cursor, Item, StreamCursor, write_items};
 use flotilla_commands::{CallLimits, Context, NoReplicas};
 use flotilla_executor::{purge, read_with};
 use flotilla_gateway::requests;
 use flotilla_gateway::requests::{Found, Row};
 use flotilla_protocol::request::{Failure, FailureReason};
-use flotilla_types::{Condition, FieldTimes, Key, KeyHead, Permit, Stored, Tag, Timestamp};
+use flotilla_types::{
+    Condition, FieldTimes, Key, KeyHead, Permit, Stored, Tag, Timestamp, ValueType,
+};
 use hyper::StatusCode;
 use tokio::time::{Instant, timeout_at};
 
@@ -137,6 +139,9 @@ impl Reader<'_> {
             Some(cursor) => Some(Cursor::decode(&cursor.position).ok_or_else(|| {
                 Problem::new(ErrorCode::BadParameter, "invalid cursor: start without one")
             })?),
+            None if parameters.skips_entries && tag.value_type == ValueType::Stream => {
+                Some(Cursor::Stream(StreamCursor::GROUPS))
+            }
             None => Cursor::start(tag.value_type),
         };
         let step_bytes = if tag.has_pages { STEP_BYTES_MAX } else { value.len() };

@@ -63,6 +63,9 @@ pub(super) async fn respond(
         Route::IndexGet(name) => Box::pin(indexes::get(request, name)).await,
         Route::IndexPut(name) => Box::pin(indexes::put(request, name, body)).await,
         Route::IndexDelete(name) => Box::pin(indexes::delete(request, name)).await,
+        Route::IndexAlter(name) => Box::pin(indexes::add_fields(request, name, body)).await,
+        Route::AliasPut(name) => Box::pin(indexes::aliases::put(request, name, body)).await,
+        Route::AliasDelete(name) => Box::pin(indexes::aliases::delete(request, name)).await,
         Route::Search(name) => Box::pin(indexes::search(request, name)).await,
         Route::SearchWithBody(name) => {
             Box::pin(indexes::search_with_body(request, name, body)).await
@@ -110,6 +113,7 @@ pub(super) async fn respond(
         Route::DatabaseSet(number) => Box::pin(databases::set(request, number)).await,
         Route::UserUpdate(name) => Box::pin(users::update(request, name, body)).await,
         Route::Users => users::list(request),
+        Route::Rights => Ok(users::own_rights(request)),
         Route::UserCreate => Box::pin(users::create(request, body)).await,
         Route::UserRotate(name) => Box::pin(users::rotate(request, name, body)).await,
         Route::UserPasswords(name) => Box::pin(users::set_passwords(request, name, body)).await,
@@ -121,7 +125,7 @@ pub(super) async fn respond(
         Route::Metrics => Ok(Box::pin(monitoring::metrics(request)).await),
         Route::Authority => monitoring::authorities(request.server),
         Route::OpenApi => openapi::document(request),
-        Route::Dashboard(file) => Ok(file.response()),
+        Route::Dashboard(file) => file.response(),
         Route::WrongMethod(allow) => {
             let problem = Problem::new(
                 ErrorCode::MethodNotAllowed,

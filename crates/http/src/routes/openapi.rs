@@ -64,7 +64,10 @@ mod tests {
             Route::Indexes => Route::IndexGet("x"),
             Route::IndexGet(_) => Route::IndexPut("x"),
             Route::IndexPut(_) => Route::IndexDelete("x"),
-            Route::IndexDelete(_) => Route::Search("x"),
+            Route::IndexDelete(_) => Route::IndexAlter("x"),
+            Route::IndexAlter(_) => Route::AliasPut("x"),
+            Route::AliasPut(_) => Route::AliasDelete("x"),
+            Route::AliasDelete(_) => Route::Search("x"),
             Route::Search(_) => Route::SearchWithBody("x"),
             Route::SearchWithBody(_) => Route::Watch,
             Route::Watch => Route::Backup,
@@ -100,7 +103,8 @@ mod tests {
             Route::UserRotate(_) => Route::UserPasswords("x"),
             Route::UserPasswords(_) => Route::UserImport,
             Route::UserImport => Route::UserDelete("x"),
-            Route::UserDelete(_) => Route::Stats,
+            Route::UserDelete(_) => Route::Rights,
+            Route::Rights => Route::Stats,
             Route::Stats => Route::Livez,
             Route::Livez => Route::Readyz,
             Route::Readyz => Route::Metrics,
@@ -108,7 +112,8 @@ mod tests {
             Route::Authority => Route::OpenApi,
             Route::OpenApi => Route::Dashboard(DashboardFile::Page),
             Route::Dashboard(DashboardFile::Page) => Route::Dashboard(DashboardFile::Script),
-            Route::Dashboard(DashboardFile::Script) => Route::Dashboard(DashboardFile::Style),
+            Route::Dashboard(DashboardFile::Script) => Route::Dashboard(DashboardFile::Module("x")),
+            Route::Dashboard(DashboardFile::Module(_)) => Route::Dashboard(DashboardFile::Style),
             Route::Dashboard(DashboardFile::Style) | Route::WrongMethod(_) | Route::Unknown => {
                 return None;
             }
@@ -125,6 +130,8 @@ mod tests {
                 .replace("{shard}", "x")
                 .replace("{library}", "x")
                 .replace("{index}", "x")
+                .replace("{alias}", "x")
+                .replace("{module}", "x")
                 .replace("{number}", "x")
                 .replace("{user}", "x");
             let methods: BTreeSet<&str> =
@@ -175,6 +182,8 @@ mod tests {
                 .replace("{shard}", "x")
                 .replace("{library}", "x")
                 .replace("{index}", "x")
+                .replace("{alias}", "x")
+                .replace("{module}", "x")
                 .replace("{number}", "x")
                 .replace("{user}", "x");
             for method in METHODS {

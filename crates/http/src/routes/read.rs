@@ -14,8 +14,9 @@ use hyper::StatusCode;
 pub(super) async fn get(request: &HttpRequest<'_>, key: &str) -> Result<Response, Problem> {
     let read = parse(request, key)?;
     let condition = request.condition()?;
-    let is_paged =
-        ["cursor", "limit", "rows"].iter().any(|name| request.query.value(name).is_some());
+    let is_paged = ["cursor", "groups", "limit", "rows"]
+        .iter()
+        .any(|name| request.query.value(name).is_some());
     if request.method() == hyper::Method::HEAD
         && !is_paged
         && let Some(response) = Box::pin(head(request, key, &condition)).await?

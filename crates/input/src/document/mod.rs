@@ -5,6 +5,7 @@
 //! record is refused if its document would lose a member or the digits of an integer.
 
 mod loss;
+pub(super) mod number;
 mod object;
 mod row;
 #[cfg(test)]
@@ -13,11 +14,13 @@ mod tests;
 pub(super) use object::{from_map_entry, from_object};
 pub(super) use row::DocumentColumns;
 
+use crate::object::Object;
 use crate::options::Format;
 use crate::property::Property;
 use crate::record::{Draft, Record, excerpt, is_same_name};
 use crate::{InputOptions, Warnings};
 use anyhow::{anyhow, bail, ensure};
+use flotilla_api::ErrorCode;
 use flotilla_api::http::parse_document;
 use std::collections::BTreeMap;
 
@@ -51,6 +54,24 @@ pub(super) fn find_name<'a>(names: impl Iterator<Item = &'a str>, wanted: &str) 
         }
     }
     similar
+}
+
+/// Unlike the flag, an index does not accept a similar name.
+fn find_number_field(
+    names: &[&str],
+    wanted: &str,
+    line: u64,
+    warnings: &mut Warnings,
+) -> Option<usize> {
+    let position = find_name(names.iter().copied(), wanted)?;
+    if names[position] != wanted {
+        let name = excerpt(names[position]);
+        warnings.add(
+            line,
+            &format!("the documents have `{name}`, not `{wanted}`: an index needs that spelling"),
+        );
+    }
+    Some(position)
 }
 
 /// The positions of the names that `--ignore-field` leaves out.
@@ -108,8 +129,9 @@ impl Members {
             warnings.add(line, &warning);
         }
         let json = format!("{{{}}}", self.json);
-        let document = parse_document(json.as_bytes(), usize::MAX)
-            .map_err(|problem| anyhow!("{}", problem.detail))?;
+        let document = parse_document(json.as_bytes(), usize::MAX).map_err(|problem| {
+            explain_member(&json).unwrap_or_else(|| anyhow!("{}", problem.detail))
+        })?;
         loss::check(&json)?;
         let prefix = options.key_prefix.as_deref().unwrap_or_default();
         let mut draft = Draft::default();
@@ -117,6 +139,18 @@ impl Members {
         draft.value = Some(document.into());
         Ok(Record { is_document: true, ..draft.finish(line)? })
     }
+}
+
+/// An offset in the whole document would not be one in the input, so this names the member that is
+/// not valid text, such as one with half of an emoji.
+fn explain_member(json: &str) -> Option<anyhow::Error> {
+    let object: Object<'_> = serde_json::from_str(json).ok()?;
+    object.fields().find_map(|(name, value)| {
+        let problem = parse_document(value.get().as_bytes(), usize::MAX).err()?;
+        let is_invalid = value.get().parse::<serde_json::Value>().is_err();
+        (is_invalid && problem.code == ErrorCode::BadBody)
+            .then(|| anyhow!("in the value of `{}`: {}", excerpt(name), problem.detail))
+    })
 }
 
 fn quote(text: &str) -> String {

@@ -1,11 +1,12 @@
 //! Converts a JSON object to a document.
 
 use super::loss::is_integer;
-use super::{Members, find_ignored, find_name};
+use super::number::{self, Marks};
+use super::{Members, find_ignored, find_name, find_number_field};
 use crate::object::{Object, kind, string};
 use crate::record::{Record, excerpt};
 use crate::{InputOptions, Warnings};
-use anyhow::{anyhow, bail, ensure};
+use anyhow::{Context, anyhow, bail, ensure};
 use serde_json::value::RawValue;
 
 pub(crate) fn from_object(
@@ -18,7 +19,7 @@ pub(crate) fn from_object(
     if key.trim() != key || key.contains(char::is_control) {
         warnings.add(line, "a key is imported with spaces around it, or with a control character");
     }
-    members_of(object, line, options, warnings).into_record(&key, line, options, warnings)
+    members_of(object, line, options, warnings)?.into_record(&key, line, options, warnings)
 }
 
 /// For `--format map`.
@@ -35,7 +36,7 @@ pub(crate) fn from_map_entry(
         excerpt(key)
     );
     let object = serde_json::from_str(json.get())?;
-    members_of(&object, line, options, warnings).into_record(key, line, options, warnings)
+    members_of(&object, line, options, warnings)?.into_record(key, line, options, warnings)
 }
 
 fn members_of(
@@ -43,7 +44,7 @@ fn members_of(
     line: u64,
     options: &InputOptions,
     warnings: &mut Warnings,
-) -> Members {
+) -> anyhow::Result<Members> {
     if object.has_type_and_value() {
         warnings.add(
             line,
@@ -53,13 +54,28 @@ fn members_of(
     }
     let names = Vec::from_iter(object.fields().map(|(name, _)| name));
     let ignored = find_ignored(&names, line, options, warnings);
+    let find_numeric = |wanted: &String| find_number_field(&names, wanted, line, warnings);
+    let numeric = Vec::from_iter(options.number_field.iter().filter_map(find_numeric));
+    let marks = options.decimal_mark.map_or(Marks::Point, Marks::Declared);
     let mut members = Members::default();
     for (position, (name, json)) in object.fields().enumerate() {
-        if !ignored.contains(&position) {
-            members.add(name, json.get());
+        if ignored.contains(&position) {
+            continue;
+        }
+        let is_numeric = numeric.contains(&position);
+        let may_change = is_numeric || !options.empty_value.is_empty();
+        let text = may_change.then(|| serde_json::from_str::<String>(json.get()).ok()).flatten();
+        match text.as_deref().map(str::trim) {
+            Some(text) if options.is_empty_value(text) => {}
+            Some("") if is_numeric => {}
+            Some(text) if is_numeric => {
+                let number = number::to_json(text, marks);
+                members.add(name, &number.with_context(|| format!("field `{}`", excerpt(name)))?);
+            }
+            _ => members.add(name, json.get()),
         }
     }
-    members
+    Ok(members)
 }
 
 fn key_of(object: &Object<'_>, wanted: &str) -> anyhow::Result<String> {

@@ -3,8 +3,9 @@
 //! A cell is a string unless `--number-field` names its column. Guessing would damage `007` and
 //! `1.10`, and would give one column two types, of which an index accepts only one.
 
-use super::{Members, find_ignored, find_name, quote};
-use crate::cell_warnings::{cell_warning, check_cell, may_be_grouped};
+use super::number::{self, Marks};
+use super::{Members, find_ignored, find_number_field, quote};
+use crate::cell_warnings::{cell_warning, check_cell};
 use crate::header::Header;
 use crate::record::{Field, Record, excerpt};
 use crate::rows::{Cell, Row, Syntax};
@@ -14,6 +15,7 @@ use std::collections::BTreeSet;
 
 pub(crate) struct DocumentColumns {
     syntax: Syntax,
+    marks: Marks,
     columns: Vec<Column>,
     /// The position of the column with the keys.
     key: usize,
@@ -56,9 +58,12 @@ impl DocumentColumns {
         };
         let mut columns = Vec::from_iter(names.iter().map(column));
         for wanted in &options.number_field {
-            let position = find_name(names.iter().copied(), wanted).with_context(|| {
-                format!("no column is named `{wanted}`: give --number-field once for each column")
-            })?;
+            let position =
+                find_number_field(&names, wanted, header.line, warnings).with_context(|| {
+                    format!(
+                        "no column is named `{wanted}`: give --number-field once for each column"
+                    )
+                })?;
             columns[position].kind = Kind::Number;
         }
         for position in find_ignored(&names, header.line, options, warnings) {
@@ -71,7 +76,9 @@ impl DocumentColumns {
             }
         }
         let key = header.position(Field::is_key).expect("a header has a column for the key");
-        Ok(DocumentColumns { syntax: header.syntax, columns, key })
+        let usual = if header.syntax.separator == b',' { Marks::Point } else { Marks::Either };
+        let marks = options.decimal_mark.map_or(usual, Marks::Declared);
+        Ok(DocumentColumns { syntax: header.syntax, marks, columns, key })
     }
 
     /// The cells after the last column must be blank.
@@ -90,6 +97,11 @@ impl DocumentColumns {
         );
         let mut members = Members::default();
         for (position, (cell, column)) in row.cells.iter().zip(&mut self.columns).enumerate() {
+            if options.is_empty_value(&cell.text) {
+                let empty = || format!("the key is `{}`: fill it in", excerpt(&cell.text));
+                ensure!(position != self.key || cell.is_blank(), empty());
+                continue;
+            }
             let warning = if position == self.key {
                 check_cell(cell, Field::Key, self.syntax, options)
             } else {
@@ -98,7 +110,9 @@ impl DocumentColumns {
             if let Some(warning) = warning.with_context(|| column.describe(position))? {
                 warnings.add(row.line, warning);
             }
-            if let Some(json) = column.convert(cell).with_context(|| column.describe(position))? {
+            if let Some(json) =
+                column.convert(cell, self.marks).with_context(|| column.describe(position))?
+            {
                 members.add(&column.name, &json);
             }
         }
@@ -140,42 +154,31 @@ impl Column {
     ) -> anyhow::Result<Option<&'static str>> {
         Ok(match self.kind {
             Kind::String => check_cell(cell, Field::Value, syntax, options)?,
-            // Spreadsheets use semicolons where the comma is the decimal separator.
-            Kind::Number if syntax.separator == b';' && may_be_grouped(cell.text.trim()) => {
-                Some("the point in a number such as 1.234 is read as a decimal point")
-            }
             Kind::Number => cell_warning(cell, Field::Value, syntax),
             Kind::Ignored | Kind::Unnamed => None,
         })
     }
 
     /// The JSON of the member, or `None` if the document does not have it.
-    fn convert(&mut self, cell: &Cell) -> anyhow::Result<Option<String>> {
+    fn convert(&mut self, cell: &Cell, marks: Marks) -> anyhow::Result<Option<String>> {
         let trimmed = cell.text.trim();
         match self.kind {
             Kind::String => {
                 if self.content != Content::Text && !trimmed.is_empty() {
-                    self.content =
-                        if is_number(trimmed) { Content::Numbers } else { Content::Text };
+                    self.content = if number::to_json(trimmed, marks).is_ok() {
+                        Content::Numbers
+                    } else {
+                        Content::Text
+                    };
                 }
                 Ok(Some(quote(&cell.text)))
             }
             Kind::Ignored => Ok(None),
             Kind::Number | Kind::Unnamed if trimmed.is_empty() => Ok(None),
-            Kind::Number if is_number(trimmed) => Ok(Some(trimmed.to_owned())),
-            Kind::Number => bail!(
-                "`{}` is not a plain number such as 1234, -0.5 or 1e6: correct or empty the cell, \
-                 or remove --number-field to store the column as strings",
-                excerpt(trimmed)
-            ),
+            Kind::Number => number::to_json(trimmed, marks).map(Some),
             Kind::Unnamed => {
                 bail!("it has no name: add one to the header, or use --ignore-field ''")
             }
         }
     }
-}
-
-/// Whether the text is a number in the syntax of JSON.
-fn is_number(text: &str) -> bool {
-    text.parse::<serde_json::Number>().is_ok()
 }

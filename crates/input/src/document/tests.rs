@@ -51,6 +51,26 @@ fn cells_are_strings_unless_their_column_is_named() {
 }
 
 #[test]
+fn numbers_and_empty_values_are_read_as_their_programs_write_them() {
+    let expected = [r#"a={"id":"a","n":1234.5}"#, r#"b={"id":"b","s":"x"}"#];
+    for (input, flags) in [
+        ("id;n;s\na;1234,50;\nb;;x", "--empty-value="),
+        ("id;n;s\na;1.234,5;NA\nb;NA;x", "--empty-value NA --decimal-mark comma"),
+        (
+            "id,n,s\na,'+1,234.5',NULL\nb,-,x",
+            "--empty-value NULL --empty-value - --decimal-mark point",
+        ),
+        ("{'id':'a','n':'1234.5','s':'n/a'}\n{'id':'b','n':'','s':'x'}", "--empty-value n/a"),
+    ] {
+        let flags = format!("{BY_ID} --number-field n {flags}");
+        assert_read(input.replace('\'', "\""), &flags, &expected);
+    }
+    let flags = format!("{BY_ID} --number-field n");
+    assert_refused(r#"{"id":1,"n":"n/a"}"#, &flags, "line 1: field `n`: `n/a` is not a plain");
+    assert_refused("id,n\nNA,1", &format!("{flags} --empty-value NA"), "the key is `NA`");
+}
+
+#[test]
 fn flags_of_other_imports_keep_their_meaning() {
     for (input, flags, expected) in [
         (r#"{"key":"a","n":1}"#, "", r#"a={"key":"a","n":1}"#),
@@ -86,6 +106,7 @@ fn bad_object_is_refused_with_its_line() {
         ("{'rows':[{'id':1}]}", "the record has no field `id`"),
         ("{'id':null}", "the key `id` is null"),
         ("{'id':1.5}", "the key `id` is a number"),
+        ("{'id':1,'a':['\\ud83d']}", "in the value of `a`: "),
         ("{'id':''}", "the key is empty"),
         ("7", "not a JSON object: --documents"),
         ("[[{'id':1}]]", "not a JSON object: --documents"),
@@ -115,7 +136,8 @@ fn bad_table_is_refused_with_its_line() {
         (",id,n\n0,a,1", "line 2: column 1: it has no name"),
         ("id,n,s\na,1,x ", "line 2: column `s`: the value starts or ends with a space"),
         ("id,n\na,007", "line 2: column `n`: `007` is not a plain number"),
-        ("id;n\na;1,5", "line 2: column `n`: `1,5` is not a plain number"),
+        ("id;n\na;1,500", "line 2: column `n`: a mark in `1,500` may separate thousands"),
+        ("id\tn\na\t1.234", "line 2: column `n`: a mark in `1.234` may separate thousands"),
         ("id,n\na,NaN", "line 2: column `n`: `NaN` is not a plain number"),
         ("id,n\na,18446744073709551617", "line 2: `n` has the integer"),
     ] {
@@ -130,7 +152,8 @@ fn surprising_input_has_a_warning() {
         (r#"{"id":1}"#, "--ignore-field _id", "leaves out `id`"),
         (r#"{"id":"a "}"#, "", "with spaces around it"),
         (r#"{"id":"a\u0000"}"#, "", "with a control character"),
-        ("id;n\na;1.234", "--number-field n", "is read as a decimal point"),
+        ("id,N\na,1", "--number-field n", "the documents have `N`, not `n`"),
+        ("id,n\n101.0,a", "", "a key such as 101.0"),
         ("id,n\na,4.00638E+12", "--number-field n", "may have rounded"),
     ] {
         assert!(warnings(input, flags).contains(expected), "{input}");
@@ -145,7 +168,7 @@ fn flags_without_a_meaning_are_refused_by_name() {
         ("--documents --format consul", "--format consul"),
         ("--documents --format map --key-field a", "remove --key-field"),
         ("--documents --format map", "`key` is not a JSON object"),
-        ("--documents --number-field a", "--number-field is only for tables"),
+        ("--documents --decimal-mark comma", "--number-field"),
         ("--key-prefix a", "--documents"),
         ("--number-field a", "--documents"),
         ("--allow-duplicates", "--documents"),

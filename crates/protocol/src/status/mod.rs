@@ -162,10 +162,10 @@ pub struct ShardStatus {
     pub id: ShardId,
     /// Its first and last slot.
     pub slots: [u16; 2],
-    /// Bytes of its keys and values.
+    /// Bytes of its keys and values; 0 while `scrub` is null.
     #[serde(default)]
     pub bytes: u64,
-    /// Requests per second; a write counts as four. Null while its leader is new.
+    /// Requests per second; a write counts as four. Null without a leader, and while it is new.
     #[serde(default)]
     pub load: Option<u64>,
     pub leader: Option<String>,

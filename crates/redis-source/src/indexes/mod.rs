@@ -14,13 +14,16 @@ use flotilla_api::redis::Value;
 use flotilla_types::Space;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The commands that list state of an index which `FT.INFO` does not show.
-const EXTRAS: [(&str, &str); 2] = [("FT.SYNDUMP", "synonyms"), ("FT.ALIASLIST", "aliases")];
+pub struct IndexDefinition {
+    /// Those of `FT.CREATE`.
+    pub arguments: Vec<Bytes>,
+    pub aliases: Vec<Bytes>,
+}
 
 #[derive(Default)]
 pub struct Indexes {
-    /// The arguments of `FT.CREATE`, by the database and the name.
-    pub definitions: BTreeMap<(u32, Bytes), Vec<Bytes>>,
+    /// By the database and the name.
+    pub definitions: BTreeMap<(u32, Bytes), IndexDefinition>,
     /// Each names an index, and the reason why it cannot be copied.
     pub left_out: BTreeSet<String>,
 }
@@ -68,7 +71,7 @@ async fn indexes_of(server: &mut Server, chosen: Option<u32>) -> anyhow::Result<
         };
         for name in names.iter().filter_map(word) {
             match definition_of(redis, &name).await? {
-                Ok(arguments) => _ = indexes.definitions.insert((database, name), arguments),
+                Ok(found) => _ = indexes.definitions.insert((database, name), found),
                 Err(reason) => {
                     let name = escape(&name);
                     let line = format!("the index \"{name}\" of database {database}: {reason}");
@@ -94,23 +97,38 @@ async fn has_none(redis: &mut Connection, error: &str) -> anyhow::Result<bool> {
 async fn definition_of(
     redis: &mut Connection,
     name: &[u8],
-) -> anyhow::Result<Result<Vec<Bytes>, String>> {
-    for (command, extra) in EXTRAS {
-        redis.queue(&[command.as_bytes(), name]);
-        match redis.reply().await? {
-            Value::Array(found) if !found.is_empty() => {
-                return Ok(Err(format!("it has {extra}, which Flotilla does not support")));
-            }
-            Value::Error(error) if error.starts_with("NOPERM") => {
-                return Ok(Err(format!("Redis refused {command}: {error}")));
-            }
-            // A server without the command does not have the feature, or does not show it.
-            _ => {}
-        }
-    }
+) -> anyhow::Result<Result<IndexDefinition, String>> {
+    let synonyms = list_of(redis, "FT.SYNDUMP", name).await?;
+    let aliases = list_of(redis, "FT.ALIASLIST", name).await?;
     redis.queue(&[b"FT.INFO", name]);
+    let info = redis.reply().await?;
+    let convert = || {
+        if !synonyms?.is_empty() {
+            return Err("it has synonyms, which Flotilla does not support".to_owned());
+        }
+        if let Value::Error(error) = &info {
+            return Err(format!("Redis refused FT.INFO: {error}"));
+        }
+        let mut aliases = Vec::from_iter(aliases?.iter().filter_map(word));
+        aliases.sort_unstable();
+        Ok(IndexDefinition { arguments: arguments_of(&info)?, aliases })
+    };
+    Ok(convert())
+}
+
+/// For the state of an index that `FT.INFO` does not show.
+async fn list_of(
+    redis: &mut Connection,
+    command: &str,
+    name: &[u8],
+) -> anyhow::Result<Result<Vec<Value>, String>> {
+    redis.queue(&[command.as_bytes(), name]);
     Ok(match redis.reply().await? {
-        Value::Error(error) => Err(format!("Redis refused FT.INFO: {error}")),
-        info => arguments_of(&info),
+        Value::Array(found) => Ok(found),
+        Value::Error(error) if error.starts_with("NOPERM") => {
+            Err(format!("Redis refused {command}: {error}"))
+        }
+        // A server without the command does not have the feature, or does not show it.
+        _ => Ok(Vec::new()),
     })
 }

@@ -12,13 +12,9 @@ use flotilla_searcher::{Access, Error, Facets, Index};
 const CURSOR_ID_MAX: u64 = (1 << 53) - 1;
 
 impl Session<'_> {
-    pub(super) async fn aggregate(
-        &mut self,
-        name: Bytes,
-        words: Vec<Bytes>,
-    ) -> Result<Value, Value> {
+    pub(super) async fn aggregate(&mut self, name: Bytes, words: &[Bytes]) -> Result<Value, Value> {
         let (index, mut memory) = self.load_for_aggregation("ft.aggregate", name).await?;
-        let aggregation = self.admit(Aggregation::parse(&index.schema, &words), &mut memory)?;
+        let aggregation = self.admit(Aggregation::parse(&index.schema, words), &mut memory)?;
         let Some(options) = aggregation.cursor else {
             let table = self.run_pipeline(&index, &aggregation, None).await?;
             return self.service.admit_reply(self.search_reply(|form| rows(table, form)));

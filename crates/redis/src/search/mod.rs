@@ -11,10 +11,13 @@ pub(crate) use cursors::Cursors;
 use crate::{Service, Session};
 use bytes::Bytes;
 use flotilla_api::http::TIMEOUT_DEFAULT;
+use flotilla_api::printable::escape_controls;
 use flotilla_api::redis::{OUTCOME_UNKNOWN, Value};
 use flotilla_commands::{IndexAction, SearchCommand};
 use flotilla_gateway::RequestPermit;
 use flotilla_searcher::{Access, Error, Index, Searcher, Versions};
+
+const CHANGED: &str = "TRYAGAIN the index or its alias kept changing during the command";
 
 impl Service {
     fn searcher(&self) -> Searcher<'_> {
@@ -29,7 +32,8 @@ impl Service {
 
     fn search_error(&self, error: impl Into<Error>) -> Value {
         match error.into() {
-            Error::Refused(message) => Value::error(message),
+            // It can quote the names that another user has given to fields.
+            Error::Refused(message) => Value::error(escape_controls(&message)),
             Error::TooManyResults(bytes_max) => Value::error(format_args!(
                 "the results exceed the limit of {bytes_max} bytes: lower LIMIT, use RETURN, or \
                  raise --memory-bytes"
@@ -37,10 +41,11 @@ impl Service {
             // Clients recognize it by different parts of its text.
             Error::Absent(name) => Value::Error(format!(
                 "Unknown index name '{}': no such index (not found)",
-                String::from_utf8_lossy(&name)
+                escape_controls(&String::from_utf8_lossy(&name))
             )),
             // Clients compare the whole text, so it has no code.
             Error::Exists => Value::Error("Index already exists".to_owned()),
+            Error::Changed => Value::Error(CHANGED.to_owned()),
             Error::Failed(failure) => self.failure_reply(failure),
         }
     }
@@ -51,20 +56,50 @@ impl Session<'_> {
         let SearchCommand::OnIndex { name, action } = command else {
             return self.list_indexes().await;
         };
+        let deadline = self.service.node.now() + TIMEOUT_DEFAULT;
+        loop {
+            match self.run_on_index(name.clone(), &action).await {
+                Err(Value::Error(text))
+                    if text == CHANGED && self.service.node.now() < deadline => {}
+                reply => return reply,
+            }
+        }
+    }
+
+    async fn run_on_index(&mut self, name: Bytes, action: &IndexAction) -> Result<Value, Value> {
         let service = self.service;
         let searcher = service.searcher();
         let reply_of = |error: Error| service.search_error(error);
         match action {
             IndexAction::Create(words) => {
-                let index = searcher.define(self.database, name, words).map_err(reply_of)?;
+                let index =
+                    searcher.define(self.database, name, words.clone()).map_err(reply_of)?;
                 let _memory = self.admit_index("ft.create", &index, Access::Change)?;
                 searcher.create(&index).await.map_err(reply_of)?;
                 Ok(Value::OK)
             }
+            IndexAction::Alter(words) => {
+                let (index, _memory) = self.load_index("ft.alter", name, Access::Change).await?;
+                searcher.alter(&index, words).await.map_err(reply_of)?;
+                Ok(Value::OK)
+            }
+            IndexAction::AddAlias(index) => {
+                self.change_alias("ft.aliasadd", name, Some(index)).await
+            }
+            IndexAction::UpdateAlias(index) => {
+                self.change_alias("ft.aliasupdate", name, Some(index)).await
+            }
+            IndexAction::DeleteAlias => self.change_alias("ft.aliasdel", name, None).await,
+            IndexAction::ListAliases => {
+                let (index, _memory) =
+                    self.load_index("ft.aliaslist", name, Access::Search).await?;
+                let aliases = index.aliases.iter().cloned().map(Value::Bulk).collect();
+                Ok(self.search_reply(|_| Value::Set(aliases)))
+            }
             IndexAction::Search(words) => {
                 let (index, mut memory) =
                     self.load_index("ft.search", name, Access::Search).await?;
-                let statement = searcher.parse(&index, words).map_err(reply_of)?;
+                let statement = searcher.parse(&index, words.clone()).map_err(reply_of)?;
                 let search = &statement.search;
                 memory.grow(search.memory_bytes).map_err(|error| service.failure_reply(error))?;
                 let found = searcher.search(&index, &statement, Versions::Needless);
@@ -73,10 +108,10 @@ impl Session<'_> {
                 service.admit_reply(reply)
             }
             IndexAction::Aggregate(words) => self.aggregate(name, words).await,
-            IndexAction::Hybrid(words) => self.search_hybrid(name, &words).await,
-            IndexAction::TagValues(field) => self.list_tags(name, &field).await,
-            IndexAction::ReadCursor(id, words) => self.read_cursor(name, id, &words).await,
-            IndexAction::DeleteCursor(id) => self.delete_cursor(name, id).await,
+            IndexAction::Hybrid(words) => self.search_hybrid(name, words).await,
+            IndexAction::TagValues(field) => self.list_tags(name, field).await,
+            IndexAction::ReadCursor(id, words) => self.read_cursor(name, *id, words).await,
+            IndexAction::DeleteCursor(id) => self.delete_cursor(name, *id).await,
             IndexAction::Info => {
                 let (index, _memory) = self.load_index("ft.info", name, Access::Search).await?;
                 let counts = searcher.count(&index).await.map_err(reply_of)?;
@@ -91,12 +126,38 @@ impl Session<'_> {
                 let index = searcher.load(self.database, name).await.map_err(reply_of)?;
                 let _memory = self.admit_index("ft.dropindex", &index, Access::Change)?;
                 searcher.remove(&index).await.map_err(reply_of)?;
-                if action == IndexAction::DropWithDocuments {
+                if *action == IndexAction::DropWithDocuments {
                     self.delete_documents(&index).await?;
                 }
                 Ok(Value::OK)
             }
         }
+    }
+
+    /// Without an index, it deletes the alias.
+    async fn change_alias(
+        &mut self,
+        command: &str,
+        alias: Bytes,
+        index: Option<&Bytes>,
+    ) -> Result<Value, Value> {
+        let service = self.service;
+        let searcher = service.searcher();
+        let planned = searcher.plan_alias(self.database, alias, index.cloned()).await;
+        let change = planned.map_err(|error| match error {
+            Error::Exists => Value::Error("Alias conflicts with an existing index name".to_owned()),
+            error => service.search_error(error),
+        })?;
+        let admit = |index| self.admit_index(command, index, Access::Change);
+        let _memory: Vec<_> = change.indexes().map(admit).collect::<Result<_, _>>()?;
+        // Clients compare these texts, so they have no code.
+        match (command, change.exists()) {
+            ("ft.aliasadd", true) => return Err(Value::Error("Alias already exists".to_owned())),
+            ("ft.aliasdel", false) => return Err(Value::Error("Alias does not exist".to_owned())),
+            _ => {}
+        }
+        searcher.change_alias(change).await.map_err(|error| service.search_error(error))?;
+        Ok(Value::OK)
     }
 
     /// Only those that the user may search.

@@ -4,7 +4,7 @@ use crate::Session;
 use crate::known_clients::Need;
 use bytes::Bytes;
 use flotilla_api::redis::{Protocol, Value, format_double};
-use flotilla_search::{Content, Field, Kind, Rejection, Schema, Search, SortValue};
+use flotilla_search::{Content, Field, Kind, Language, Rejection, Schema, Search, SortValue};
 use flotilla_searcher::{Counts, Index, Results};
 use flotilla_types::ValueType;
 
@@ -32,7 +32,7 @@ fn with_types_of_resp2(value: Value) -> Value {
 }
 
 pub(super) fn results(results: Results, search: &Search, protocol: Protocol) -> Value {
-    let Results { total, hits, mut contents } = results;
+    let Results { total, hits, mut contents, .. } = results;
     let total = Value::Integer(total as i64);
     let parts_of_hits = hits.into_iter().map(|hit| {
         let mut parts = vec![("id", Value::Bulk(hit.key.to_bytes()))];
@@ -127,6 +127,12 @@ fn definition(schema: &Schema) -> Value {
     ];
     if let Some(identifier) = schema.score_field() {
         definition.push(("score_field", Value::Bulk(identifier.clone())));
+    }
+    if schema.language != Language::ENGLISH {
+        definition.push(("default_language", Value::Status(schema.language.name())));
+    }
+    if let Some(identifier) = schema.language_field() {
+        definition.push(("language_field", Value::Bulk(identifier.clone())));
     }
     Value::Map(definition)
 }

@@ -10,8 +10,8 @@ use crate::limits::SEARCH_TERM_BYTES_MAX;
 use crate::meter::ROW_COST;
 use crate::segment::postings::Posting;
 use crate::segment::{Directory, ENTRIES_MAX, Row, Segment, Writer, varint};
-use crate::text::{for_each_word, stored_stem};
-use crate::{Error, Kind, Scale, Schema};
+use crate::text::for_each_word;
+use crate::{Error, Kind, Language, Scale, Schema};
 use flotilla_types::Key;
 
 /// A stored entry is unlisted if all uses of its terms and its vectors take more.
@@ -212,6 +212,7 @@ impl<'a> Batch<'a> {
     ) -> Result<u32, TooLarge> {
         let (schema, shape) = (self.schema, self.shape);
         let is_wanted = shape.has_field(field);
+        let language = is_stemmed.then(|| fields.language());
         let mut words = 0;
         // Each text skips a position, so that no phrase continues in the next one.
         for (text, skipped) in fields.strings(field).iter().zip(0..) {
@@ -219,9 +220,9 @@ impl<'a> Batch<'a> {
                 TextTerm { text, role: Role::Empty, field }.write(&mut self.term);
                 self.add_written_term()?;
             }
-            for_each_word(text, &schema.stopwords, |word| {
-                if is_wanted && shape.has_word(word) {
-                    self.add_word(word, field, is_stemmed, words + skipped)?;
+            for_each_word(text, &schema.stopwords, |word, _| {
+                if is_wanted && shape.has_word(word, language) {
+                    self.add_word(word, field, language, words + skipped)?;
                 }
                 words += 1;
                 Ok(())
@@ -230,30 +231,30 @@ impl<'a> Batch<'a> {
         Ok(words)
     }
 
+    /// Without a language, it has no stem.
     #[inline]
     fn add_word(
         &mut self,
         word: &str,
         field: usize,
-        is_stemmed: bool,
+        language: Option<Language>,
         position: u32,
     ) -> Result<(), TooLarge> {
         TextTerm { text: word.as_bytes(), role: Role::Word, field }.write(&mut self.term);
         self.count_term()?;
         let id = self.terms.intern(&self.term);
         self.terms.add_use(id, self.entries.len(), position);
-        if !is_stemmed {
-            return Ok(());
-        }
-        let stem = self.terms.stem_of(id).unwrap_or_else(|| {
-            let stem = stored_stem(word);
+        let Some(language) = language else { return Ok(()) };
+        let known = self.terms.stem_of(id).filter(|(own, _)| *own == language);
+        let stem = known.map(|(_, stem)| stem).unwrap_or_else(|| {
+            let stem = language.stored_stem(word);
             if stem == word {
                 return id;
             }
             TextTerm { text: stem.as_bytes(), role: Role::Stem, field }.write(&mut self.term);
             self.terms.intern(&self.term)
         });
-        *self.terms.stem_of(id) = Some(stem);
+        *self.terms.stem_of(id) = Some((language, stem));
         if stem != id {
             self.terms.add_use(stem, self.entries.len(), 0);
         }

@@ -1,9 +1,8 @@
 //! The parts of an entry to build: all for the index, and for a search only those that it reads.
 
 use super::Column;
-use crate::Schema;
 use crate::query::Pattern;
-use crate::text::stored_stem;
+use crate::{Language, Schema};
 use std::collections::BTreeSet;
 
 /// With more patterns, to keep all words is quicker than to test them.
@@ -21,7 +20,7 @@ pub(crate) struct Sieve<'a> {
     fields: BTreeSet<usize>,
     /// Words, stems and tags.
     texts: BTreeSet<&'a [u8]>,
-    /// Their first bytes. A word shares it with its stem.
+    /// Their first bytes. An English word shares it with its stem.
     initials: [bool; 256],
     patterns: Vec<&'a Pattern>,
     has_all_tags: bool,
@@ -45,10 +44,13 @@ impl Shape<'_> {
     }
 
     #[inline]
-    pub(super) fn has_word(&self, word: &str) -> bool {
+    pub(super) fn has_word(&self, word: &str, language: Option<Language>) -> bool {
         let Some(sieve) = &self.sieve else { return true };
-        let has_stem = || sieve.texts.contains(stored_stem(word).as_bytes());
-        sieve.passes(word.as_bytes()) || sieve.has_initial(word.as_bytes()) && has_stem()
+        let has_stem = |language: Language| {
+            (language != Language::ENGLISH || sieve.has_initial(word.as_bytes()))
+                && sieve.texts.contains(language.stored_stem(word).as_bytes())
+        };
+        sieve.passes(word.as_bytes()) || language.is_some_and(has_stem)
     }
 }
 

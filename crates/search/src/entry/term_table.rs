@@ -1,5 +1,6 @@
 //! The distinct terms of a batch, each with the entries that have it.
 
+use crate::Language;
 use crate::segment::varint;
 use hashbrown::HashTable;
 use std::ops::Range;
@@ -25,8 +26,8 @@ struct Interned {
     /// One more than the entry of its last use, or 0.
     last_entry: u32,
     last_position: u32,
-    /// The term of a word's stem, which may be the word itself. `None` until it is known.
-    stem: Option<TermId>,
+    /// The term of a word's stem in the latest language, which may be the word itself.
+    stem: Option<(Language, TermId)>,
     /// For each entry: a zero, one more than its number, and its positions as in a posting. So no
     /// other byte is zero.
     uses: Vec<u8>,
@@ -65,7 +66,7 @@ impl TermTable {
         id
     }
 
-    pub(super) fn stem_of(&mut self, word: TermId) -> &mut Option<TermId> {
+    pub(super) fn stem_of(&mut self, word: TermId) -> &mut Option<(Language, TermId)> {
         &mut self.terms[word.0 as usize].stem
     }
 

@@ -352,7 +352,7 @@ impl<'a> Matcher<'a> {
         let meter = self.reader.meter();
         let mut terms = self.reader.terms()?;
         let mut passed: &[u8] = &[];
-        for Selection { range, weigh, cost } in &self.plan.selections[term] {
+        for selection @ Selection { range, weigh, cost, .. } in &self.plan.selections[term] {
             if &range.start[..] < passed {
                 terms.rewind();
             }
@@ -362,6 +362,9 @@ impl<'a> Matcher<'a> {
                 meter.spend(cost + own.len() / 16);
                 if let Some(weight) = weigh(own) {
                     visit(&terms, weight)?;
+                } else if let Some(next) = selection.next_term(own) {
+                    terms.seek(&next)?;
+                    continue;
                 }
                 terms.advance()?;
             }

@@ -3,10 +3,11 @@
 //! | Module | Content |
 //! |---|---|
 //! | `parser`, `scanner`, `binding` | reads the text of a query, in both dialects |
-//! | `selection`, `pattern` | the terms of the dictionary that a condition asks for |
+//! | `selection`, `pattern`, `fuzzy` | the terms of the dictionary that a condition asks for |
 //! | `matcher`, `phrase` | the ids of a segment that match; the positions of words |
 
 mod binding;
+mod fuzzy;
 mod matcher;
 mod parser;
 mod pattern;
@@ -20,9 +21,10 @@ pub(crate) use pattern::Pattern;
 use crate::entry::Sieve;
 use crate::error::shown;
 use crate::fields::Fields;
+use crate::language::Stem;
 use crate::place::Place;
 use crate::vector::{Probe, QueryVector};
-use crate::{Edition, Error, Number, Schema, VectorFormat};
+use crate::{Edition, Error, Language, Number, Schema, VectorFormat};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -48,6 +50,9 @@ pub(crate) struct Settings<'a> {
     /// Words are not stemmed.
     pub(crate) is_verbatim: bool,
     pub(crate) dialect: Dialect,
+    pub(crate) edition: Edition,
+    /// `None` stands for that of the index.
+    pub(crate) language: Option<Language>,
     parameters: BTreeMap<&'a [u8], &'a [u8]>,
 }
 
@@ -84,6 +89,8 @@ pub(crate) struct Term {
     pub(crate) weight: f64,
     /// Whether it is below `~`, `-` or `$weight`.
     is_weighed: bool,
+    /// Whether it is below an odd number of negations.
+    pub(crate) is_negated: bool,
 }
 
 #[derive(Debug)]
@@ -91,7 +98,7 @@ pub(crate) enum Form {
     /// The stem is `None` in a verbatim search.
     Word {
         word: String,
-        stem: Option<String>,
+        stem: Option<Stem>,
     },
     Pattern(Pattern),
     /// At least one word.
@@ -206,7 +213,7 @@ impl Query {
             sieve.add_fields(fields);
             match form {
                 Form::Word { word, stem } => {
-                    for text in [word].into_iter().chain(stem) {
+                    for text in [word].into_iter().chain(stem.as_ref().map(|stem| &stem.text)) {
                         sieve.add_text(text.as_bytes());
                     }
                 }
@@ -230,7 +237,7 @@ impl Query {
     fn effort_of(&self, node: &Node) -> Effort {
         let of_pattern = |pattern: &Pattern| match pattern {
             Pattern::Prefix(_) => Effort::Positions,
-            Pattern::Suffix(_) | Pattern::Infix(_) => Effort::Dictionary,
+            Pattern::Suffix(_) | Pattern::Infix(_) | Pattern::Fuzzy(_) => Effort::Dictionary,
         };
         let highest = match node {
             Node::All | Node::Nothing | Node::Within { .. } => None,

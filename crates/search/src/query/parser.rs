@@ -4,7 +4,7 @@
 //! query      = expression ["=>[" "KNN" count field vector {option} "]" [attributes]]
 //! expression = unit {["|"] unit}
 //! unit       = ("-" | "~") expression | primary [attributes]
-//! primary    = "(" expression ")" | "*" | word | phrase | "ismissing(" field ")"
+//! primary    = "(" expression ")" | "*" | word | "%" word "%" | phrase | "ismissing(" field ")"
 //!            | field {"|" name} ":" (expression | "{" tags "}" | "[" range "]")
 //!            | field operator number
 //! ```
@@ -12,16 +12,16 @@
 //! The dialects differ in where an expression ends. `binding` has those rules.
 
 use super::binding::{Inside, Next};
+use super::fuzzy::{Fuzzy, TYPOS_MAX};
 use super::pattern::{Pattern, Stars};
 use super::scanner::{Scanner, Starred, number_length};
 use super::{Dialect, Distance, Form, Nearest, Node, Query, Settings, Term};
 use crate::arguments::{invalid, keyword, parse_count, parse_weight};
 use crate::error::shown;
+use crate::language::Stem;
 use crate::limits::{CONDITIONS_MAX, DEPTH_MAX, FIELDS_MAX, QUERY_VECTORS_MAX, RESULTS_MAX};
 use crate::place::Place;
-use crate::text::{
-    escape, for_each_word, normalize, normalize_tag, run_length, stands_alone, stem,
-};
+use crate::text::{escape, for_each_word, normalize, normalize_tag, run_length, stands_alone};
 use crate::{Error, Field, Kind, Number, Schema};
 use bytes::Bytes;
 use flotilla_types::earth::meters_of_unit;
@@ -38,7 +38,7 @@ type Parsed = Result<Option<Node>, Error>;
 struct Parser<'a> {
     scanner: Scanner<'a>,
     schema: &'a Schema,
-    is_verbatim: bool,
+    settings: &'a Settings<'a>,
     /// The fields in which words are looked for at this place.
     text_fields: Rc<[usize]>,
     depth: usize,
@@ -59,13 +59,12 @@ pub(super) fn parse(text: &[u8], schema: &Schema, settings: &Settings) -> Result
 
 impl<'a> Parser<'a> {
     fn new(text: &'a [u8], schema: &'a Schema, settings: &'a Settings, dialect: Dialect) -> Self {
-        let is_text = |field: &Field| matches!(field.kind, Kind::Text { .. }) && field.is_indexed;
         let fields = 0..schema.fields.len();
         Parser {
             scanner: Scanner::new(text, settings, dialect),
             schema,
-            is_verbatim: settings.is_verbatim,
-            text_fields: fields.filter(|at| is_text(&schema.fields[*at])).collect(),
+            settings,
+            text_fields: fields.filter(|at| schema.fields[*at].has_words()).collect(),
             depth: 0,
             conditions: 0,
             listed_fields: 0,
@@ -127,6 +126,9 @@ impl<'a> Parser<'a> {
         let node = if !is_number && self.scanner.skip("-") {
             let negated = self.expression(Inside::Not)?;
             self.weigh_terms_from(first_term, 0.0);
+            for term in &mut self.query.terms[first_term..] {
+                term.is_negated = !term.is_negated;
+            }
             negated.map(|node| Node::Not(Box::new(node)))
         } else if self.scanner.skip("~") {
             // Its terms only raise the score.
@@ -156,7 +158,7 @@ impl<'a> Parser<'a> {
         }
         match self.scanner.peek() {
             [b'@', ..] => self.condition_on_field(),
-            [b'%', ..] => Err(Error::unsupported("fuzzy matching with % (escape it as \\%)")),
+            [b'%', ..] => self.fuzzy_word(),
             [b'w', b'\'', ..] => Err(wildcards_unsupported()),
             [b'*', rest @ ..] if run_length(rest) == 0 && !rest.starts_with(b"$") => {
                 // Dialect 1 has it only as the whole query, where both agree.
@@ -203,22 +205,52 @@ impl<'a> Parser<'a> {
     fn word(&mut self) -> Parsed {
         let Starred { bytes, stars } = self.scanner.word()?;
         let word = normalize(&bytes);
-        if !word.is_ascii() {
-            let words = self.words_of(&escape(word.as_bytes()))?;
-            if words.iter().any(|word| stands_alone(word)) {
-                return self.characters(words, stars);
-            }
+        if let Some(words) = self.characters_of(&word)? {
+            return self.characters(words, stars);
         }
         let form = match Pattern::new(word.as_bytes(), stars) {
             Some(pattern) => Form::Pattern(pattern),
             None if word.is_empty() => return self.phrase(b""),
             None if self.schema.stopwords.contains(&word) => return Ok(None),
             None => {
-                let stem = (!self.is_verbatim).then(|| stem(&word).into_owned());
+                let language = self.settings.language.unwrap_or(self.schema.language);
+                let stem = (!self.settings.is_verbatim).then(|| Stem::of(&word, language));
                 Form::Word { word, stem }
             }
         };
         Ok(Some(self.add_term(form, Rc::clone(&self.text_fields))))
+    }
+
+    fn fuzzy_word(&mut self) -> Parsed {
+        self.settings.edition.require_current("a fuzzy word")?;
+        let typos = (0..=TYPOS_MAX).take_while(|_| self.scanner.skip("%")).count();
+        if typos > TYPOS_MAX {
+            return Err(Error::unsupported("a fuzzy word with three typos"));
+        }
+        let expected = "a word between two percent signs; escape any other one as \\%";
+        if run_length(self.scanner.peek()) == 0 && !self.scanner.peek().starts_with(b"$") {
+            return Err(self.scanner.error(expected));
+        }
+        let Starred { bytes, stars } = self.scanner.word()?;
+        if stars.is_after || !(0..typos).all(|_| self.scanner.skip("%")) {
+            return Err(self.scanner.error(expected));
+        }
+        let word = normalize(&bytes);
+        // With a typo, each such character would match all others.
+        if let Some(words) = self.characters_of(&word)? {
+            return self.characters(words, stars);
+        }
+        let form = Form::Pattern(Pattern::Fuzzy(Box::new(Fuzzy::new(word, typos)?)));
+        Ok(Some(self.add_term(form, Rc::clone(&self.text_fields))))
+    }
+
+    /// The words of a run, if it has Chinese or Japanese characters.
+    fn characters_of(&self, run: &str) -> Result<Option<Vec<String>>, Error> {
+        if run.is_ascii() {
+            return Ok(None);
+        }
+        let words = self.words_of(&escape(run.as_bytes()))?;
+        Ok(words.iter().any(|word| stands_alone(word)).then_some(words))
     }
 
     /// A run with Chinese or Japanese characters is a phrase. It is found within longer runs, so a
@@ -245,7 +277,7 @@ impl<'a> Parser<'a> {
 
     fn words_of(&self, text: &[u8]) -> Result<Vec<String>, Error> {
         let mut words = Vec::new();
-        for_each_word(text, &self.schema.stopwords, |word| {
+        for_each_word(text, &self.schema.stopwords, |word, _| {
             words.push(word.to_owned());
             check_conditions(words.len())
         })?;
@@ -512,7 +544,8 @@ impl<'a> Parser<'a> {
     }
 
     fn add_term(&mut self, form: Form, fields: Rc<[usize]>) -> Node {
-        self.query.terms.push(Term { fields, form, weight: 1.0, is_weighed: false });
+        let term = Term { fields, form, weight: 1.0, is_weighed: false, is_negated: false };
+        self.query.terms.push(term);
         Node::Term(self.query.terms.len() - 1)
     }
 

@@ -1,10 +1,14 @@
-//! A part of a word or a tag, with a star at one end or at both.
+//! A part of a word or a tag, with a star at one end or at both; or a word with typos.
+
+use super::OTHER_FORM_WEIGHT;
+use super::fuzzy::Fuzzy;
 
 #[derive(Debug)]
 pub(crate) enum Pattern {
     Prefix(Vec<u8>),
     Suffix(Vec<u8>),
     Infix(Vec<u8>),
+    Fuzzy(Box<Fuzzy>),
 }
 
 /// The stars around a word.
@@ -39,6 +43,15 @@ impl Pattern {
             Pattern::Infix(part) => {
                 word.len() >= part.len() && memchr::memmem::find(word, part).is_some()
             }
+            Pattern::Fuzzy(fuzzy) => fuzzy.matches(word),
+        }
+    }
+
+    /// What each occurrence of a word that it matches counts.
+    pub(crate) fn weight_of(&self, word: &[u8]) -> f64 {
+        match self {
+            Pattern::Fuzzy(fuzzy) if fuzzy.word.as_bytes() != word => OTHER_FORM_WEIGHT,
+            _ => 1.0,
         }
     }
 }

@@ -1,15 +1,17 @@
 //! Each condition is some ranges of the dictionary, and a test of their terms.
 
+use super::fuzzy::Fuzzy;
 use super::{Form, Pattern, Term};
 use crate::entry::term::{self, Class, Role, TextTerm};
+use crate::language::Stem;
 use crate::number::ordered_bytes;
 use crate::place::Place;
-use crate::text::stored_stem;
 use crate::{Edition, Kind, Schema};
 use std::ops::{Bound, Range};
 
 /// The work to test a term, besides passing it.
 const PATTERN_COST: usize = 2;
+const FUZZY_COST: usize = 8;
 const CIRCLE_COST: usize = 8;
 
 /// Returns what each occurrence of a term adds to a frequency. `None` leaves the term out.
@@ -20,15 +22,23 @@ pub(super) struct Selection<'a> {
     pub(super) weigh: Test<'a>,
     /// The work of one test.
     pub(super) cost: usize,
+    /// It knows which terms can be skipped.
+    fuzzy: Option<&'a Fuzzy>,
 }
 
 impl<'a> Selection<'a> {
     fn new(range: Range<Vec<u8>>, weigh: impl Fn(&[u8]) -> Option<f64> + 'a) -> Selection<'a> {
-        Selection { range, weigh: Box::new(weigh), cost: 0 }
+        Selection { range, weigh: Box::new(weigh), cost: 0, fuzzy: None }
     }
 
     fn whole(range: Range<Vec<u8>>) -> Selection<'a> {
         Selection::new(range, |_| Some(1.0))
+    }
+
+    /// For a term that has failed the test: the first later one that may pass it, if that is known.
+    #[inline]
+    pub(super) fn next_term(&self, term: &[u8]) -> Option<Vec<u8>> {
+        self.fuzzy?.next_term(TextTerm::of(term)?.text)
     }
 }
 
@@ -108,31 +118,38 @@ impl Term {
             if own.role != Role::Word || !pattern.matches(own.text) {
                 return None;
             }
-            Some(self.text_field(own.field, schema)?.0)
+            Some(self.text_field(own.field, schema)?.0 * pattern.weight_of(own.text))
         };
         let range = term::with_prefix(term::text_prefix(pattern.prefix()));
-        Selection { cost: PATTERN_COST, ..Selection::new(range, weigh) }
+        let selection = Selection::new(range, weigh);
+        match pattern {
+            Pattern::Fuzzy(fuzzy) => {
+                Selection { cost: FUZZY_COST, fuzzy: Some(fuzzy), ..selection }
+            }
+            _ => Selection { cost: PATTERN_COST, ..selection },
+        }
     }
 
     /// The word, its stem as a word, and all words with that stem.
     fn forms_of<'a>(
         &'a self,
         word: &'a str,
-        stem: &'a str,
+        stem: &'a Stem,
         schema: &'a Schema,
         edition: Edition,
     ) -> Vec<Selection<'a>> {
         let other_weight = edition.other_form_weight();
-        // Then each occurrence of the word also counts in the term of the stem.
-        let is_in_stem = stem != word && stored_stem(word) == stem;
+        let Stem { text: stem, is_form, is_stored } = stem;
         let selection = |text: &'a str| {
             Selection::new(term::with_text(text.as_bytes()), move |term| {
                 let own = TextTerm::of(term).filter(|own| own.text == text.as_bytes())?;
                 let (weight, is_stemmed) = self.text_field(own.field, schema)?;
                 let factor = match own.role {
-                    Role::Word if text == word && is_stemmed && is_in_stem => 1.0 - other_weight,
+                    // Each occurrence also counts in the term of the stem.
+                    Role::Word if text == word && is_stemmed && *is_stored => 1.0 - other_weight,
                     Role::Word if text == word => 1.0,
-                    Role::Word | Role::Stem if text == stem && is_stemmed => other_weight,
+                    Role::Word if is_stemmed && *is_form => other_weight,
+                    Role::Stem if text == stem => other_weight,
                     _ => return None,
                 };
                 Some(weight * factor)

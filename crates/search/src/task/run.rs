@@ -120,7 +120,8 @@ impl<'a> Run<'a> {
                 break;
             }
             let Some(document) = self.read_next(key, &stored)? else { break };
-            let content = self.search.content(key, &Fields::new(self.search.schema, &document))?;
+            let fields = Fields::new(self.search.schema, &document);
+            let content = self.search.content(key, &fields, self.meter)?;
             self.meter.spend(content.bytes() + document.steps());
             bytes += content.bytes();
             contents.push(content);

@@ -11,11 +11,14 @@ use flotilla_types::{Key, Rng, Slots, Space, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// With these weights, the order of additions changes no score.
-const SCHEMA: &str = "SCORE_FIELD rank SCHEMA title TEXT WEIGHT 2 SORTABLE INDEXEMPTY body TEXT \
-    raw TEXT NOSTEM WEIGHT 0.5 t TAG INDEXMISSING n NUMERIC g GEO \
+const SCHEMA: &str = "SCORE_FIELD rank LANGUAGE_FIELD tongue \
+    SCHEMA title TEXT WEIGHT 2 SORTABLE INDEXEMPTY body TEXT raw TEXT NOSTEM WEIGHT 0.5 t TAG INDEXMISSING n NUMERIC g GEO \
     v VECTOR FLAT 6 TYPE FLOAT32 DIM 1 DISTANCE_METRIC L2";
-const WORDS: [&str; 12] =
-    ["run", "Running", "runs", "runner", "fry", "fried", "the", "é", "e\u{301}", "中", "文", "x1"];
+const LANGUAGES: [&str; 4] = ["english", "german", "french", "chinese"];
+const WORDS: [&str; 14] = [
+    "run", "Running", "runs", "runner", "fry", "fried", "the", "é", "e\u{301}", "中", "文", "x1",
+    "über", "ubere",
+];
 const TAGS: [&str; 6] = ["aa", "AA", "aab", "bb", "b a", "ü"];
 const NUMBERS: [&str; 8] =
     ["-1e300", "-2.5", "0", "1", "128", "9007199254740992", "9007199254740993", "inf"];
@@ -45,12 +48,13 @@ impl Model {
     }
 
     fn field(&mut self) -> [Bytes; 2] {
-        let name =
-            self.pick(&["title", "body", "body", "raw", "t", "n", "g", "v", "rank", "other"]);
+        let name = self
+            .pick(&["title", "body", "body", "raw", "t", "n", "g", "v", "rank", "other", "tongue"]);
         let value = match name {
             "title" if self.rng.chance(1, 10) => "runs ".repeat(60) + self.pick(&WORDS),
             "title" | "body" | "raw" | "other" => self.list(&WORDS, " ", 6),
             "t" => self.list(&TAGS, ",", 3),
+            "tongue" => self.pick(&LANGUAGES).to_owned(),
             "n" if self.rng.chance(1, 10) => "no number".to_owned(),
             "n" => self.pick(&NUMBERS).to_owned(),
             "g" => format!("{},{}", self.rng.below(3), self.rng.below(3)),
@@ -92,6 +96,9 @@ impl Model {
 
     fn condition(&mut self, depth: u64) -> String {
         match self.rng.below(if depth == 0 { 12 } else { 20 }) {
+            2 if self.rng.chance(1, 2) => {
+                format!("{0}{1}{0}", self.pick(&["%", "%%"]), self.pick(&WORDS))
+            }
             0..=2 => self.pick(&WORDS).to_owned(),
             3 => self.pick(&["run*", "*ing", "*u*", "f*", "中文", "@title:\"\""]).to_owned(),
             4 => format!("\"{} {}\"", self.pick(&WORDS), self.list(&WORDS, " ", 2)),
@@ -112,8 +119,10 @@ impl Model {
     }
 
     fn task(&mut self) -> Task {
-        let edition = if self.rng.chance(1, 6) { Edition::Level6 } else { Edition::Current };
         let mut query = if self.rng.chance(1, 6) { "*".into() } else { self.condition(2) };
+        let is_old = self.rng.chance(1, 6) && !query.contains('%');
+        let edition = if is_old { Edition::Level6 } else { Edition::Current };
+        let language = if is_old { "english" } else { self.pick(&LANGUAGES) };
         if self.rng.chance(1, 5) {
             query = format!("({query})=>[KNN {} @v $v]", self.rng.below(6));
         }
@@ -129,7 +138,8 @@ impl Model {
                 .into(),
         };
         let shows = self.pick(&["WITHSCORES", "NOCONTENT", "WITHSCORES NOCONTENT"]);
-        let options = words(&format!("LIMIT {limit} {order} {shows} PARAMS 2 v"));
+        let options =
+            words(&format!("LIMIT {limit} {order} {shows} LANGUAGE {language} PARAMS 2 v"));
         let now = self.shard.clock.0;
         let scan = Scan {
             checked_until: Timestamp(now + self.rng.below(20)),

@@ -4,6 +4,8 @@ mod aggregations;
 mod definitions;
 mod dialects;
 mod generated;
+mod highlights;
+mod languages;
 mod limits;
 mod matching;
 mod results;

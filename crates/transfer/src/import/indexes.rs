@@ -1,4 +1,4 @@
-//! Creates an index. A repeated request is harmless, because it has the same definition.
+//! Creates an index with its aliases. A repeated request is harmless, because it has the same definition.
 
 use super::Import;
 use crate::indexes::{self, ClusterIndexes, has_code};
@@ -23,7 +23,15 @@ impl Import {
             cluster.remove(index).await.with_context(context)?;
             response = cluster.create(index).await.with_context(context)?;
         }
-        match response.into_success() {
+        let mut outcome = response.into_success();
+        for alias in &index.aliases {
+            let is_kept = self.plan.only_absent && cluster.has_name(index.space, alias).await?;
+            if outcome.is_ok() && !is_kept {
+                outcome =
+                    cluster.set_alias(alias, index).await.with_context(context)?.into_success();
+            }
+        }
+        match outcome {
             Ok(_) => self.count.written += 1,
             Err(error) if error.is_temporary() => return Err(error).with_context(context),
             Err(error) => self.left_out.push(indexes::left_out(index.space, &index.name, error)),

@@ -24,7 +24,9 @@ pub(super) fn shard_table(status: &ClusterStatus) -> String {
         let [first, last] = shard.slots;
         let replicas: Vec<String> = shard.replicas.iter().map(replica).collect();
         let leader = shard.leader.clone().unwrap_or_else(|| "none".to_owned());
-        let bytes = HumanBytes(shard.bytes).to_string();
+        // Without a report of a leader, 0 stands for an unknown size.
+        let is_known = shard.bytes > 0 || shard.scrub.is_some();
+        let bytes = cell(is_known.then_some(HumanBytes(shard.bytes)));
         let load = cell(shard.load);
         vec![
             shard.id.to_string(),

@@ -1,5 +1,6 @@
 //! `flotilla search`: prints the results of a search as a table, or as the JSON of the HTTP API.
 
+mod hints;
 mod results;
 
 use super::cluster::table::table;
@@ -10,6 +11,7 @@ use flotilla_api::http::encode_segment;
 use flotilla_client::{Method, Request};
 use flotilla_console::CommandError;
 use flotilla_console::output::{print_json, print_text, warn};
+use flotilla_input::is_same_name;
 use results::Results;
 use serde_json::{Map, Value, json};
 use std::io::{IsTerminal, stdout};
@@ -25,13 +27,23 @@ pub(crate) struct SearchArgs {
     #[command(flatten)]
     index: IndexTarget,
     /// Words and conditions as for FT.SEARCH, such as 'fold @price<1000'. 'a b' needs both
-    /// words, 'a | b' one of them, and '-a' excludes one [default: all keys].
+    /// words, 'a | b' one of them, '-a' excludes one, and '%a%' allows a typo
+    /// [default: all keys].
     #[arg(allow_hyphen_values = true, value_parser = parse_query)]
     query: Option<String>,
     /// Find the keys with any word of this text, which has no syntax. With --vector, fuse both
     /// rankings.
     #[arg(long, allow_hyphen_values = true)]
     text: Option<String>,
+    /// Let the longer words of --text have typos.
+    #[arg(long, requires = "text")]
+    fuzzy: bool,
+    /// The language of the words, such as german [default: that of the index].
+    #[arg(long, value_name = "NAME")]
+    language: Option<String>,
+    /// Mark the matching words in these text fields. A table puts brackets around them.
+    #[arg(long, value_name = "FIELD,FIELD", value_delimiter = ',')]
+    highlight: Vec<String>,
     /// Print at most this many results.
     #[arg(long, value_name = "N", default_value_t = 10)]
     limit: u64,
@@ -74,10 +86,11 @@ impl SearchArgs {
         let response = self.index.target.send_with_retries(&self.request()).await?;
         let asks_for_table = self.table || !self.columns.is_empty();
         if asks_for_table || (stdout().is_terminal() && !self.json) {
-            self.print_table(&response.body).await?;
+            self.print_table(&response.body)?;
         } else {
             print_json(&response.body)?;
         }
+        self.print_hints(serde_json::from_slice(&response.body).context("invalid response")?).await;
         Ok(ExitCode::SUCCESS)
     }
 
@@ -94,6 +107,9 @@ impl SearchArgs {
             ("text", json!(self.text)),
             ("facet", json!(Some(&self.facet).filter(|names| !names.is_empty()))),
             ("facet_limit", json!(self.facet_limit)),
+            ("fuzzy", json!(self.fuzzy.then_some(true))),
+            ("language", json!(self.language)),
+            ("highlight", json!(Some(&self.highlight).filter(|names| !names.is_empty()))),
         ];
         let given = parameters.into_iter().filter(|(_, value)| !value.is_null());
         let given = Map::from_iter(given.map(|(name, value)| (name.to_owned(), value)));
@@ -111,10 +127,11 @@ impl SearchArgs {
         self.index.request(Method::POST, "/search").body(Value::Object(given).to_string())
     }
 
-    async fn print_table(&self, body: &[u8]) -> Result<(), CommandError> {
+    fn print_table(&self, body: &[u8]) -> Result<(), CommandError> {
         let results = Results::parse(body).context("invalid response")?;
         let shown = results.count();
-        if shown > 0 && self.columns.is_empty() {
+        let columns = if self.columns.is_empty() { &self.highlight } else { &self.columns };
+        if shown > 0 && columns.is_empty() {
             let mut names = results.names();
             let omitted = names.len().saturating_sub(COLUMNS_MAX);
             names.truncate(COLUMNS_MAX);
@@ -123,7 +140,12 @@ impl SearchArgs {
                 warn(format!("{omitted} more columns are not shown: choose some with --columns"));
             }
         } else if shown > 0 {
-            print_text(&table(&results.rows(&self.columns)))?;
+            print_text(&table(&results.rows(columns)))?;
+            for column in columns.iter().filter(|name| !results.has(name)) {
+                let similar = results.names().into_iter().find(|name| is_same_name(name, column));
+                let advice = similar.map_or_default(|name| format!(", but one has {name:?}"));
+                warn(format!("no result has {column:?}{advice}"));
+            }
         }
         for (position, rows) in results.facets().enumerate() {
             let gap = if position > 0 || shown > 0 { "\n" } else { "" };
@@ -131,7 +153,6 @@ impl SearchArgs {
         }
         if results.total == 0 {
             warn("no matches");
-            self.index.name_rejected_key().await;
         } else if shown < results.total && self.vector.is_none() {
             warn(format!("{shown} of {} matches: see --limit and --offset", results.total));
         }

@@ -13,6 +13,16 @@ use std::fmt;
 
 /// The column of a document that is not an object.
 const WHOLE: &str = "$";
+/// In this order, they turn a marked text into a plain one.
+const FROM_HTML: [(&str, &str); 7] = [
+    ("<mark>", "["),
+    ("</mark>", "]"),
+    ("&lt;", "<"),
+    ("&gt;", ">"),
+    ("&quot;", "\""),
+    ("&#39;", "'"),
+    ("&amp;", "&"),
+];
 
 pub(super) struct Results<'a> {
     pub(super) total: u64,
@@ -28,6 +38,8 @@ struct Found<'a> {
     members: Members<'a>,
     /// The other fields of the hash, in base64.
     binary: Members<'a>,
+    /// As HTML, by their fields.
+    highlights: Members<'a>,
 }
 
 /// Those of a JSON object, in their order.
@@ -57,6 +69,12 @@ impl<'a> Results<'a> {
         let members = self.found.iter().flat_map(|one| one.members.0.iter().chain(&one.binary.0));
         let mut seen = BTreeSet::new();
         members.map(|(name, _)| name).filter(|name| seen.insert(*name)).cloned().collect()
+    }
+
+    /// Whether any result has this column.
+    pub(super) fn has(&self, name: &str) -> bool {
+        let parts = self.found.iter().flat_map(|one| [&one.members, &one.binary, &one.highlights]);
+        parts.into_iter().any(|members| members.find(name).is_some())
     }
 
     /// The header, and a row for each result.
@@ -106,10 +124,14 @@ impl<'a> Found<'a> {
             distance: result.get("distance"),
             members: content.map_or_default(members_of),
             binary: result.get("hash_b64").map_or_default(members_of),
+            highlights: result.get("highlights").map_or_default(members_of),
         }
     }
 
     fn text(&self, name: &str) -> String {
+        if let Some(html) = self.highlights.get(name) {
+            return FROM_HTML.iter().fold(text_of(html), |text, (from, to)| text.replace(from, to));
+        }
         if let Some(value) = self.binary.get(name) {
             return format!("({} bytes)", decode(value).len());
         }

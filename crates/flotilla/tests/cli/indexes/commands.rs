@@ -26,6 +26,7 @@ fn on_terminal(cluster: &TestCluster, line: &str) -> String {
 fn cluster_with_bikes() -> TestCluster {
     let cluster = TestCluster::small();
     store_bikes(&cluster);
+    cluster.succeed(&["del", "bike:4"]);
     let create = "index create bikes --prefix bike: about=text kind=tag price=numeric \
                   look=vector,dimensions=2,metric=l2";
     assert_eq!(cluster.succeed(&words(create)), "created the index bikes\n");
@@ -72,11 +73,7 @@ fn search_prints_a_table_on_a_terminal() {
         on_terminal(&cluster, "search bikes --vector 1,0.5 --limit 1 --columns about"),
         "KEY     DISTANCE  about\nbike:1  0.25      Folds\n"
     );
-    assert_eq!(
-        on_terminal(&cluster, "search bikes nothing"),
-        "flotilla: no matches\nflotilla: the index \"bikes\" rejects \"bike:4\": a value does not \
-         fit the NUMERIC field `price`\n"
-    );
+    assert_eq!(on_terminal(&cluster, "search bikes nothing"), "flotilla: no matches\n");
     assert!(on_terminal(&cluster, "search bikes --json").starts_with("{\"total\":3,"));
 
     let long = "é".repeat(70_000);
@@ -87,6 +84,58 @@ fn search_prints_a_table_on_a_terminal() {
     assert!(table.len() < 400 && table.contains("é…") && table.contains("1 more"), "{table}");
     let chosen = on_terminal(&cluster, "search bikes @price==1 --columns c,a.b");
     assert!(chosen == format!("KEY     c  a.b\nbike:5  1  {long}\n"));
+}
+
+#[test]
+fn search_names_the_fields_on_which_keys_and_index_disagree() {
+    let cluster = TestCluster::small();
+    let warnings = |line: &str| {
+        let (code, _, error) = cluster.run(&words(line));
+        assert_eq!(code, 0, "{line}: {error}");
+        error
+    };
+    cluster.succeed(&words("index create p --prefix p: price=numeric Name=text"));
+    assert_eq!(
+        warnings("search p"),
+        "flotilla: no JSON document has a prefix of the index: [\"p:\"]\n"
+    );
+    store(&cluster, "p:1", r#"{"Name":"Tea","Price":4}"#);
+    assert_eq!(warnings("search p coffee"), "");
+    assert_eq!(
+        warnings("search p @price>0"),
+        "flotilla: the field \"price\" reads $.price: no key in a sample of 1 has that, but one \
+         has \"Price\"\n"
+    );
+    let lacking = "flotilla: no result has \"price\", but one has \"Price\"\n";
+    assert_eq!(warnings("search p tea --columns price"), lacking);
+    store(&cluster, "p:2", "\u{feff}{\"Name\":\"Tea\",\"price\":\"n/a\"}");
+    assert_eq!(
+        warnings("search p tea"),
+        "flotilla: the index \"p\" rejects \"p:2\": a value does not fit the NUMERIC field `price`\n"
+    );
+}
+
+#[test]
+fn search_knows_languages_and_typos_and_marks_words() {
+    let cluster = TestCluster::small();
+    store(&cluster, "d1", r#"{"t":"<i>Dateien</i> & Ordner"}"#);
+    store(&cluster, "d2", r#"{"t":"文件系统","l":"chinese"}"#);
+    cluster
+        .succeed(&words("index create d --prefix d --language german --language-field l t=text"));
+    for (line, expected) in [
+        ("Datei", "d1   <i>[Dateien]</i> & Ordner"),
+        ("%Ortner%", "d1   <i>Dateien</i> & [Ordner]"),
+        ("--text Ortner --fuzzy", "d1   <i>Dateien</i> & [Ordner]"),
+        ("--text 文件 --language chinese", "d2   [文件]系统"),
+    ] {
+        let table = cluster.succeed(&words(&format!("search d {line} --highlight t --table")));
+        assert_eq!(table, format!("KEY  t\n{expected}\n"), "{line}");
+    }
+    let found: Value =
+        cluster.succeed(&words("search d datei --highlight t --keys-only")).parse().unwrap();
+    let marked = "&lt;i&gt;<mark>Dateien</mark>&lt;/i&gt; &amp; Ordner";
+    assert_eq!(found["results"][0]["highlights"]["t"], marked);
+    assert!(found["results"][0].get("document").is_none());
 }
 
 #[test]
@@ -108,6 +157,13 @@ fn text_of_users_does_not_control_the_terminal() {
     let table = cluster.succeed(&words("search h\x1b --db 3 --table"));
     assert_eq!(table, "KEY  t\nh    (4 bytes)\n");
     assert!(cluster.run(&words("index list --db 3")).1.contains("\nh\\x1b  hash  h  "));
+    cluster.wait_for("the label of the index", || {
+        let metrics = cluster.request("GET /metrics", "", b"").body;
+        assert!(!metrics.contains(&0x1b));
+        String::from_utf8_lossy(&metrics).contains(r#"index="h\\x1b""#).then_some(())
+    });
+    select(&cluster, 3).run("FT.CREATE f SCHEMA \x1b TAG");
+    select(&cluster, 3).assert_error("FT.SEARCH f @x:y", "\\x1b");
 }
 
 #[test]

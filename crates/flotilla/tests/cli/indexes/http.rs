@@ -80,9 +80,10 @@ fn get_and_post_filter_sort_page_and_compare_vectors_on_any_node() {
     let version = cluster.ask("GET /v1/kv/bike:1", "", b"").version().unwrap();
     let nearest = cluster.ask("GET /v1/indexes/bikes/search?vector=1,0.5&limit=1", "", b"").body;
     let first = format!(r#""key":"bike:1","version":{version}"#);
+    let result = format!(r#"{{{first},"distance":0.25,"document":{FIRST_BIKE}}}"#);
     assert_eq!(
         str::from_utf8(&nearest).unwrap().trim_end(),
-        format!(r#"{{"total":1,"results":[{{{first},"distance":0.25,"document":{FIRST_BIKE}}}]}}"#)
+        format!(r#"{{"total":1,"results":[{result}],"rejected":1}}"#)
     );
     let keys = cluster.json("/v1/indexes/bikes/search?q=@price==700&keys_only=true");
     assert_eq!(keys["results"], json!([{"key": "bike:1", "version": version, "score": 1.0}]));

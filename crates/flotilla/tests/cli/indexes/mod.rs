@@ -1,5 +1,6 @@
 //! Indexes and searches over HTTP and on the command line, and their figures for operators.
 
+mod aliases;
 mod commands;
 mod figures;
 mod http;

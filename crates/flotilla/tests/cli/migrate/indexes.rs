@@ -132,11 +132,12 @@ fn search_module(line: &str) -> Option<Value> {
     let vector = "VECTOR algorithm HNSW data_type FLOAT32 dim 2 distance_metric L2 M 16 \
                   ef_construction 200 ef_runtime 10 alpha 1";
     Some(reply_of(&match line {
-        "FT._LIST" => json!(["good", "filtered", "german", "shapes", "novel", "synonyms"]),
+        "FT._LIST" => json!(["good", "filtered", "klingon", "shapes", "novel", "synonyms"]),
         "FT.SYNDUMP synonyms" => json!(["bike", ["1"]]),
         "FT.INFO good" => info(&["indexes_all", "false"], field(vector)),
         "FT.INFO filtered" => info(&["filter", "@n>1"], field("NUMERIC SORTABLE UNF")),
-        "FT.INFO german" => info(&["default_language", "german"], field("TEXT WEIGHT 1")),
+        "FT.ALIASLIST good" => json!(["best"]),
+        "FT.INFO klingon" => info(&["default_language", "klingon"], field("TEXT WEIGHT 1")),
         "FT.INFO shapes" => info(&[], field("GEOSHAPE coord_system FLAT")),
         "FT.INFO novel" => info(&[], field("TAG SEPARATOR , NOVEL")),
         _ => return None,
@@ -150,7 +151,7 @@ fn index_of_redis_that_cannot_be_copied_whole_stops_the_import_before_its_first_
     let url = stand_in::start(&data, "8.12.2", search_module);
     let mut redis = Redis::at(cluster.redis_address());
     let outcome = import(&cluster, &url);
-    for cause in ["FILTER", "LANGUAGE german", "COORD_SYSTEM", "NOVEL", "has synonyms", "--allow"] {
+    for cause in ["FILTER", "'klingon'", "COORD_SYSTEM", "NOVEL", "has synonyms", "--allow"] {
         assert_outcome(outcome.clone(), 1, cause);
     }
     assert_eq!((key_count(&cluster), redis.run("FT._LIST")), (0, Value::Array(Vec::new())));
@@ -158,6 +159,7 @@ fn index_of_redis_that_cannot_be_copied_whole_stops_the_import_before_its_first_
     let (code, _, error) = import(&cluster, &format!("{url} --allow-incomplete"));
     assert_eq!((code, error.lines().count()), (0, 5), "{error}");
     assert_eq!(redis.run("FT._LIST"), Value::Array(vec![Value::bulk("good")]));
+    assert_eq!(redis.run("FT.ALIASLIST best"), Value::Array(vec![Value::bulk("best")]));
     assert_eq!(key_count(&cluster), 1);
 }
 

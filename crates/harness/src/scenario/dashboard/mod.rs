@@ -1,8 +1,18 @@
 //! The dashboard in a browser. It must report faults of the cluster without a reload, and its form
-//! must read and write keys. `views` checks the addresses, the types and the searches, and
-//! `form` that a write hits only what the page shows.
+//! must read and write keys.
+//!
+//! | Module | Checks |
+//! |---|---|
+//! | `views`, `values` | the addresses, the types and the searches; that any value can be read |
+//! | `form` | that a write hits only what the page shows |
+//! | `figures`, `changes` | that each figure is true or a dash; that no change vanishes |
+//! | `login` | TLS, and a user with a prefix |
 
+mod changes;
+mod figures;
 mod form;
+mod login;
+mod values;
 mod views;
 
 use super::browser::{Browser, find_chromium};
@@ -53,7 +63,7 @@ type Layout = (&'static str, Option<&'static str>, Option<&'static str>);
 const LIGHT_LAYOUTS: [Layout; 6] = [
     ("overview", Some("overview"), None),
     ("data?prefix=fleet:&key=fleet:log", Some("data"), Some("data")),
-    ("data?index=bikes&q=@price:[0+2000]&sort=price&key=bike:2", Some("search"), None),
+    ("data?index=bikes&q=trail+@price:[0+2000]&sort=price&key=bike:2", Some("search"), None),
     ("changes", None, None),
     ("shards", Some("shards"), None),
     ("nodes/n1", Some("node"), None),
@@ -83,6 +93,8 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
     )?;
     // A reload would remove this.
     page.browser.evaluate("window.isFirstLoad = true")?;
+    page.browser
+        .evaluate("import('./modules/state.js').then((own) => { window.state = own.state; })")?;
     let has_rates = format!("{CLUSTER_RATES}.includes('reads/s')");
     page.expect("traffic of the cluster", &has_rates, CLUSTER_RATES, UPDATE_TIME_MAX)?;
     page.go("nodes")?;
@@ -96,6 +108,10 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
     page.use_keys(&cluster).await;
     page.check_form(&cluster).await?;
     page.check_views(&cluster).await?;
+    page.check_values(&cluster).await;
+    page.check_changes(&cluster).await;
+    let result = page.show_planned_splits();
+    page.report.case("planned splits are not \"None.\"", result);
 
     // Killed at the end of this thread, or below.
     let mut bench = flotilla_command(&context.binary);
@@ -105,7 +121,7 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
         "-c",
         "6",
         "--rate",
-        "300",
+        &figures::REQUESTS_PER_SECOND.to_string(),
         "--keys",
         "500",
         "--duration",
@@ -124,6 +140,8 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
     let has_sums = format!("state.clusterTraffic.filter({is_sum}).length >= {samples}");
     page.go("overview")?;
     page.expect("the chart adds up the nodes", &has_sums, CLUSTER_RATES, RECOVERY_TIME_MAX)?;
+    let result = page.read_steady_rate(context.options.rounds);
+    page.report.case("a steady load shows its rate", result);
     page.check_layouts("light", &LIGHT_LAYOUTS, screenshots)?;
     page.go("overview")?;
     cluster.kill(&[2]);
@@ -138,6 +156,9 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
                            getComputedStyle(flag).whiteSpace === 'nowrap').map((flag) => \
                            flag.innerText).join() === '--force,--join'";
     page.expect("flags do not break", has_whole_flags, HEALTH, UPDATE_TIME_MAX)?;
+    let result = page.keep_selection_and_click();
+    page.report.case("an update keeps a selection and a click", result);
+    page.go("overview")?;
     page.expect("the cluster still has a rate", &has_rates, CLUSTER_RATES, UPDATE_TIME_MAX)?;
     page.go("nodes/n3")?;
     let has_no_rate = format!("{NODE_RATES} === 'no current data' && {LINE_END} < 0.99");
@@ -156,6 +177,8 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
         "{NODES_UP} === 1 && !{own_view}.hidden && {HEALTH}.includes('n1 has not reached n2')"
     );
     page.expect("two nodes are killed", &is_shown, HEALTH, UPDATE_TIME_MAX)?;
+    let result = page.show_unknown_figures();
+    page.report.case("unknown figures are dashes", result);
     let result = page.browse_without_quorum();
     page.report.case("views without a quorum", result);
     page.go("overview")?;
@@ -178,6 +201,10 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
     page.report.add_faults(faults);
     let result = page.load_address(&cluster);
     page.report.case("a new page opens at its address", result);
+    let result = page.name_own_node_and_leaders();
+    page.report.case("the header names this node and the leaders of the data", result);
+    let result = page.log_in_with_prefix(&mut cluster).await;
+    page.report.case("a user with a prefix logs in over TLS", result);
     page.report.add_faults(cluster.stop());
     Ok(())
 }
@@ -286,8 +313,6 @@ impl Page<'_> {
         self.report.case("show a collection of another database", result);
         let result = self.list(&mut other).await;
         self.report.case("list keys", result);
-        let result = self.watch(&mut other).await;
-        self.report.case("watch a prefix", result);
     }
 
     fn browse_collection(&mut self) -> anyhow::Result<String> {
@@ -309,23 +334,6 @@ impl Page<'_> {
         let result = self.browser.text(KEY_RESULT)?;
         self.select("#database", "0")?;
         Ok(result)
-    }
-
-    async fn watch(&mut self, other: &mut NodeClient) -> anyhow::Result<String> {
-        self.go("changes")?;
-        self.browser.type_into("watch-prefix", "ship/")?;
-        self.browser.click("#watch")?;
-        self.browser.wait_until(
-            "document.getElementById('watch-result').textContent.includes('watching')",
-            UPDATE_TIME_MAX,
-        )?;
-        ensure!(other.put(b"ship/01", b"<b>sunk</b>").await.is_ok(), "a key was not written");
-        self.browser.wait_until(
-            "document.getElementById('change-rows').textContent.includes('<b>sunk</b>')",
-            UPDATE_TIME_MAX,
-        )?;
-        self.browser.click("#watch")?;
-        Ok("a change appears as text".to_owned())
     }
 
     async fn write_text(&mut self, other: &mut NodeClient) -> anyhow::Result<String> {

@@ -38,6 +38,8 @@ impl Page<'_> {
         self.report.case("create a document", result);
         let result = self.search(&mut redis).await;
         self.report.case("search an index", result);
+        let result = self.narrow_by_facets();
+        self.report.case("facets narrow a search, and its words are marked", result);
         let result = self.show_last_index(&mut redis).await;
         self.report.case("the index of the address is in view", result);
         let result = self.show_hostile_text(&mut redis).await;
@@ -77,6 +79,10 @@ impl Page<'_> {
         self.wait_text(NODE_TITLE, "no node n9")?;
         self.go("nodes/n1")?;
         self.wait_text("document.getElementById('node-facts').innerText", "%) of ")?;
+        self.go("shards/99")?;
+        self.wait_text("document.getElementById('shard').innerText", "has no shard s99")?;
+        self.browser.click("#matrix [data-shard='1']")?;
+        self.wait_text("location.hash", "#shards/1")?;
         self.go("shards/2")?;
         self.wait_text("document.querySelector('#slots .chosen').ariaLabel", "shard 2,")
     }
@@ -209,8 +215,9 @@ impl Page<'_> {
         self.wait_text(INDEXES, "Rejected: bike:13 – ")?;
         self.click(".rejection button", "bike:13: version")?;
         // A real backfill of so few documents ends between two polls.
-        let backfill = "{ state.cluster.indexes[0].backfill_percent = 40; showIndexStatus(); \
-                        document.querySelector('.index progress').parentElement.innerText }";
+        let backfill = "import('./modules/indexes.js').then((own) => { \
+            state.cluster.indexes[0].backfill_percent = 40; own.showIndexStatus(); \
+            return document.querySelector('.index progress').parentElement.innerText; })";
         let backfill = self.browser.text(backfill)?;
         ensure!(backfill.contains("backfill 40%"), "a backfill appears as {backfill:?}");
 
@@ -233,6 +240,23 @@ impl Page<'_> {
         self.go("data?index=boats")?;
         self.wait_text(LIST_RESULT, "there is no index \"boats\"")?;
         Ok(status)
+    }
+
+    fn narrow_by_facets(&mut self) -> anyhow::Result<String> {
+        const FACETS: &str = "document.getElementById('facets').innerText";
+        self.go("data?index=bikes&q=trails+|+%25comute%25")?;
+        self.wait_text(LIST_RESULT, "9 results in bikes; no search finds the 1 rejected")?;
+        let marks =
+            "[...new Set([...document.querySelectorAll('mark')].map((own) => own.innerText))]";
+        self.wait_text(&format!("{marks}.sort().join()"), "commute,trail")?;
+        let facets = self.wait_text(FACETS, "kind city 3 gravel 3 mountain 3")?;
+        self.browser.click("#facets button:nth-of-type(2)")?;
+        self.wait_text(LIST_RESULT, "3 results")?;
+        self.wait_text("decodeURIComponent(location.hash)", "filter=@kind:{gravel}")?;
+        self.wait_text(FACETS, "kind gravel 3 ✕")?;
+        self.browser.click("#facets [aria-pressed=true]")?;
+        self.wait_text(LIST_RESULT, "9 results")?;
+        Ok(facets)
     }
 
     fn submit_query(&mut self, query: &str) -> anyhow::Result<()> {
@@ -271,6 +295,9 @@ impl Page<'_> {
         self.submit_query("")?;
         self.wait_text(LIST_RESULT, &format!("1 result in {HOSTILE}"))?;
         self.wait_text(ROWS, &format!("{HOSTILE}1 {HOSTILE} {HOSTILE}"))?;
+        self.expect_no_image()?;
+        self.submit_query("img")?;
+        self.wait_text("document.querySelector('mark')?.parentElement.innerText", HOSTILE)?;
         self.expect_no_image()?;
         self.go("data?index=<img/src=x>")?;
         let error = self.wait_text(LIST_RESULT, "no index \"<img/src=x>\"")?;

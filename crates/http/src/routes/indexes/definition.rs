@@ -4,7 +4,7 @@ use bytes::Bytes;
 use flotilla_api::http::{JsonBody, Word, parse_json};
 use flotilla_api::{ErrorCode, Problem};
 use flotilla_protocol::status::IndexStatus;
-use flotilla_search::{Field, Kind, Schema};
+use flotilla_search::{Field, Kind, Language, Schema};
 use flotilla_types::ValueType;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
@@ -35,6 +35,15 @@ struct Definition {
     /// Each is the name of a type, or [`Options`].
     fields: BTreeMap<String, Value>,
     stopwords: Option<Vec<String>>,
+    language: Option<String>,
+    /// The member or field in which a key names its own language. It can be a path.
+    language_field: Option<String>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Addition {
+    fields: BTreeMap<String, Value>,
 }
 
 /// The other form of a definition, which has all options of `FT.CREATE`.
@@ -81,20 +90,16 @@ struct Options {
 
 /// Returns the words of `FT.CREATE`.
 pub(super) fn parse(text: &[u8]) -> Result<Vec<Bytes>, Problem> {
-    let invalid =
-        |detail| Problem::new(ErrorCode::BadBody, format!("invalid definition: {detail}"));
     let body = JsonBody::decode("definition", text)?;
     if body.parse::<BTreeMap<String, IgnoredAny>>().is_ok_and(|all| all.contains_key("arguments")) {
         let Command { arguments } = body.parse()?;
         return Ok(arguments.into_iter().map(|word| word.0).collect());
     }
-    let Definition { key_type, prefix, mut prefixes, fields, stopwords } = body.parse()?;
+    let Definition { key_type, prefix, mut prefixes, fields, stopwords, language, language_field } =
+        body.parse()?;
     prefixes.extend(prefix);
     if prefixes.is_empty() {
         return Err(invalid("expected a prefix; the empty one covers all keys".to_owned()));
-    }
-    if fields.is_empty() {
-        return Err(invalid(r#"expected fields, such as {"price":"numeric"}"#.to_owned()));
     }
     let mut words = vec!["ON".to_owned()];
     words.push(if key_type == KeyType::Json { "JSON" } else { "HASH" }.to_owned());
@@ -104,7 +109,35 @@ pub(super) fn parse(text: &[u8]) -> Result<Vec<Bytes>, Problem> {
             words.extend(list);
         }
     }
+    if let Some(language) = language {
+        words.extend(["LANGUAGE".to_owned(), language]);
+    }
+    if let Some(name) = language_field {
+        let path = if name.starts_with('$') { name } else { default_path(&name, key_type) };
+        words.extend(["LANGUAGE_FIELD".to_owned(), path]);
+    }
     words.push("SCHEMA".to_owned());
+    Ok(words.into_iter().map(Bytes::from).chain(words_of_fields(fields, key_type)?).collect())
+}
+
+/// Returns the words of `FT.ALTER` after `ADD`.
+pub(super) fn parse_added(text: &[u8], schema: &Schema) -> Result<Vec<Bytes>, Problem> {
+    let Addition { fields } = JsonBody::decode("definition", text)?.parse()?;
+    let is_json = schema.value_type == ValueType::Json;
+    words_of_fields(fields, if is_json { KeyType::Json } else { KeyType::Hash })
+}
+
+fn invalid(detail: String) -> Problem {
+    Problem::new(ErrorCode::BadBody, format!("invalid definition: {detail}"))
+}
+
+fn words_of_fields(
+    fields: BTreeMap<String, Value>,
+    key_type: KeyType,
+) -> Result<Vec<Bytes>, Problem> {
+    if fields.is_empty() {
+        return Err(invalid(r#"expected fields, such as {"price":"numeric"}"#.to_owned()));
+    }
     let mut first: Vec<String> = Vec::new();
     let mut others = Vec::new();
     for (name, field) in fields {
@@ -122,9 +155,7 @@ pub(super) fn parse(text: &[u8]) -> Result<Vec<Bytes>, Problem> {
             first = own;
         }
     }
-    words.extend(first);
-    words.extend(others);
-    Ok(words.into_iter().map(Bytes::from).collect())
+    Ok(first.into_iter().chain(others).map(Bytes::from).collect())
 }
 
 fn words_of_field(name: &str, field: Value, key_type: KeyType) -> Result<Vec<String>, String> {
@@ -210,6 +241,12 @@ pub(super) fn describe(schema: &Schema) -> Value {
     if let Some(words) = schema.own_stopwords() {
         definition["stopwords"] = words.map(String::as_str).collect();
     }
+    if schema.language != Language::ENGLISH {
+        definition["language"] = schema.language.name().into();
+    }
+    if let Some(identifier) = schema.language_field() {
+        definition["language_field"] = text(identifier).into();
+    }
     definition
 }
 
@@ -266,7 +303,8 @@ mod tests {
 
     #[test]
     fn description_defines_the_same_index() {
-        let text = r#"{"prefix":"a:","stopwords":["x"],"fields":{"n":"numeric","a b":"geo",
+        let text = r#"{"prefix":"a:","stopwords":["x"],"language":"german","language_field":"l",
+            "fields":{"n":"numeric","a b":"geo",
             "t":{"type":"tag","path":"$.t[*]","separator":";","case_sensitive":true},
             "w":{"type":"text","weight":2,"stem":false,"index_empty":true,"index_missing":true},
             "v":{"type":"vector","dimensions":3,"metric":"l2"}}}"#;

@@ -3,6 +3,7 @@
 use super::visibility::keep_visible;
 use crate::request::HttpRequest;
 use bytes::Bytes;
+use flotilla_api::printable;
 use flotilla_host::metrics::{Exposition, Sample};
 use flotilla_protocol::status::{IndexStatus, IndexUsage};
 use flotilla_types::Space;
@@ -15,7 +16,7 @@ pub(crate) async fn write(exposition: &mut Exposition, request: &HttpRequest<'_>
     indexes.retain(|index, _| visible.contains(&name_of(index)));
     let mut write_each = |name, help, value: fn(&IndexUsage) -> u64| {
         for ((database, index), usage) in &indexes {
-            let (database, index) = (database.number().to_string(), IndexStatus::name_of(index));
+            let (database, index) = (database.number().to_string(), printable::escape(index));
             let labels = &[("db", &*database), ("index", &*index)];
             exposition.sample(&Sample { labels, ..Sample::gauge(name, help, value(usage)) });
         }

@@ -2,6 +2,7 @@
 //!
 //! `definition` and `search` translate JSON into the words of those commands, and back.
 
+pub(super) mod aliases;
 mod definition;
 pub(super) mod metrics;
 mod search;
@@ -21,6 +22,7 @@ use flotilla_gateway::RequestPermit;
 use flotilla_host::random::random_bytes;
 use flotilla_protocol::request::Failure;
 use flotilla_protocol::status::IndexStatus;
+use flotilla_search::Definition;
 use flotilla_search::limits::DEFINITION_BYTES_MAX;
 use flotilla_searcher::{Access, Error, Index, Searcher};
 use flotilla_types::Rng;
@@ -80,6 +82,10 @@ pub(super) async fn put(
         Ok(()) => StatusCode::CREATED,
         Err(Error::Exists) => match searcher.load(request.space, index.name.clone()).await {
             Ok(existing) if definition::is_same(&existing.schema, &index.schema) => StatusCode::OK,
+            Ok(existing) if existing.alias.is_some() => {
+                let detail = "an alias with this name leads to another definition: delete it first";
+                return Err(Problem::new(ErrorCode::NameTaken, detail));
+            }
             Ok(_) | Err(Error::Absent(_)) => return Err(problem(Error::Exists)),
             Err(error) => return Err(problem(error)),
         },
@@ -89,14 +95,42 @@ pub(super) async fn put(
     Ok(Response::json(status, format!("{}\n", describe(&index))))
 }
 
+/// `POST /v1/indexes/{name}/fields`
+pub(super) async fn add_fields(
+    request: &HttpRequest<'_>,
+    name: &str,
+    body: &mut RequestBody,
+) -> Result<Response, Problem> {
+    let text = request.read_body(body, DEFINITION_BYTES_MAX).await?;
+    let indexes = Indexes::of(request)?;
+    loop {
+        let (index, _memory) = indexes.load(name, Access::Change).await?;
+        let added = definition::parse_added(&text, &index.schema)?;
+        match indexes.searcher()?.alter(&index, &added).await {
+            Ok(new) => return Ok(Response::json(StatusCode::OK, format!("{}\n", describe(&new)))),
+            Err(Error::Changed) => {}
+            Err(Error::Failed(failure)) => return Ok(Response::failure(failure)),
+            Err(error) => return Err(problem_with(ErrorCode::BadBody, error)),
+        }
+    }
+}
+
 /// `DELETE /v1/indexes/{name}`. The keys stay.
 pub(super) async fn delete(request: &HttpRequest<'_>, name: &str) -> Result<Response, Problem> {
     let indexes = Indexes::of(request)?;
-    let (index, _memory) = indexes.load(name, Access::Change).await?;
-    match indexes.searcher()?.remove(&index).await {
-        Ok(()) => Ok(Response::json(StatusCode::OK, format!("{}\n", describe(&index)))),
-        Err(Error::Failed(failure)) => Ok(Response::failure(failure)),
-        Err(error) => Err(problem(error)),
+    loop {
+        let (index, _memory) = indexes.load(name, Access::Change).await?;
+        if let Some(alias) = &index.alias {
+            let [alias, name] = [alias, &index.name].map(|name| IndexStatus::name_of(name));
+            let detail = format!("{alias:?} is an alias: delete it, or drop the index {name:?}");
+            return Err(Problem::new(ErrorCode::NameTaken, detail));
+        }
+        match indexes.searcher()?.remove(&index).await {
+            Ok(()) => return Ok(Response::json(StatusCode::OK, format!("{}\n", describe(&index)))),
+            Err(Error::Changed) => {}
+            Err(Error::Failed(failure)) => return Ok(Response::failure(failure)),
+            Err(error) => return Err(problem(error)),
+        }
     }
 }
 
@@ -107,6 +141,7 @@ impl<'a> Indexes<'a> {
         Ok(Indexes { request, rng: RefCell::new(Rng::new(u64::from_le_bytes(seed))) })
     }
 
+    /// It fails when the time of the request is over, which ends the loops over a changing index.
     fn searcher(&self) -> Result<Searcher<'_>, Problem> {
         let server = self.request.server;
         let options = &server.options;
@@ -140,13 +175,16 @@ impl<'a> Indexes<'a> {
     }
 }
 
-fn describe(index: &Index) -> Value {
+fn describe(index: &Definition) -> Value {
     let name = IndexStatus::name_of(&index.name);
     let definition = definition::describe(&index.schema);
     let arguments = Vec::from_iter(index.words.iter().cloned().map(Word));
     let mut body = json!({"name": name, "definition": definition, "arguments": arguments});
     if name.as_bytes() != index.name {
         body["exact_name"] = json!(Word(index.name.clone()));
+    }
+    if !index.aliases.is_empty() {
+        body["aliases"] = json!(Vec::from_iter(index.aliases.iter().cloned().map(Word)));
     }
     body
 }
@@ -184,6 +222,7 @@ fn problem_with(refusal: ErrorCode, error: Error) -> Problem {
             let detail = "an index with this name has another definition: drop it first";
             Problem::new(ErrorCode::NameTaken, detail)
         }
+        Error::Changed => Problem::new(ErrorCode::Timeout, "the alias kept moving: try again"),
         Error::Failed(failure) => problem_of(failure),
     }
 }

@@ -1,4 +1,4 @@
-//! `/v1/users` and `/v1/acl`: the users, their rights and their credentials.
+//! `/v1/users`, `/v1/rights` and `/v1/acl`: the users, their rights and their credentials.
 
 mod documents;
 
@@ -7,10 +7,11 @@ use crate::backend::Backend;
 use crate::request::HttpRequest;
 use crate::request_body::RequestBody;
 use crate::response::{Response, problem_of};
+use bytes::Bytes;
 use documents::{
     PasswordsDocument, RightsDocument, RotationDocument, UserDocument, invalid, parse_issuer,
 };
-use flotilla_api::http::{JsonBody, decode_segment};
+use flotilla_api::http::{JsonBody, Word, decode_segment};
 use flotilla_api::{ErrorCode, Problem, Token, text};
 use flotilla_commands::acl::{self, DEFAULT_USER, UserRules};
 use flotilla_gateway::requests;
@@ -20,6 +21,7 @@ use flotilla_network::tls::client_key;
 use flotilla_protocol::access::{Rights, TokenHash};
 use flotilla_protocol::admin::{AdminAction, AdminRequest, AdminStatus, Credentials};
 use flotilla_protocol::user::User;
+use flotilla_types::Space;
 use hyper::StatusCode;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
@@ -39,6 +41,20 @@ pub(super) fn list(request: &HttpRequest<'_>) -> Result<Response, Problem> {
     let documents = users.iter().map(|(name, user)| UserDocument::for_people(name, user, now));
     let json = serde_json::to_vec(&Vec::from_iter(documents)).expect("text is JSON");
     Ok(Response::json(StatusCode::OK, json))
+}
+
+/// `GET /v1/rights`: the keys that the caller may use, so that a tool can begin there.
+pub(super) fn own_rights(request: &HttpRequest<'_>) -> Response {
+    let none = Rights::default();
+    let rights = request.caller.as_ref().map_or(&none, |caller| &caller.rights);
+    let [read, write] = [&rights.read, &rights.write].map(|prefixes| match rights.is_admin {
+        true => vec![Word(Bytes::new())],
+        false => prefixes.iter().cloned().map(Word).collect(),
+    });
+    let databases = Space::databases().filter(|own| rights.databases.contains(*own));
+    let databases = Vec::from_iter(databases.map(Space::number));
+    let body = json!({"read": read, "write": write, "databases": databases});
+    Response::json(StatusCode::OK, format!("{body}\n"))
 }
 
 /// The users as backups store them.

@@ -256,7 +256,8 @@ impl View<'_> {
             id,
             slots: slots.bounds(),
             bytes: report.map_or(0, |report| report.bytes),
-            load: report.and_then(|report| report.load),
+            // Without a leader, the last report is outdated.
+            load: report.and_then(|report| report.load).filter(|_| leader.is_some()),
             leader,
             term,
             replicas,

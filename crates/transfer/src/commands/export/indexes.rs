@@ -6,7 +6,7 @@ use anyhow::Context;
 use bytes::Bytes;
 use flotilla_client::Client;
 use flotilla_input::Index;
-use flotilla_search::Definition;
+use flotilla_search::{Alias, Definition};
 use flotilla_types::{Key, Purpose, Space};
 use std::io::Write;
 
@@ -36,9 +36,16 @@ pub(super) fn write_one_of_backup(
     selection: &Selection,
     out: &mut impl Write,
 ) -> anyhow::Result<()> {
+    // The row of its index lists it too.
+    if Alias::decode(&row).is_some() {
+        return Ok(());
+    }
     match Definition::decode(key, row) {
-        Ok(Definition { database, name, words, .. }) if selection.databases.contains(&database) => {
-            write_line(out, &Index { space: database, name, arguments: words })
+        Ok(Definition { database, name, words, aliases, .. })
+            if selection.databases.contains(&database) =>
+        {
+            let aliases = aliases.into_iter().collect();
+            write_line(out, &Index { space: database, name, arguments: words, aliases })
         }
         Ok(_) => Ok(()),
         Err(error) => selection

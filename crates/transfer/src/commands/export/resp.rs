@@ -138,10 +138,13 @@ impl<'a> RespWriter<'a> {
 
     fn convert(&mut self, line: &[u8]) -> anyhow::Result<()> {
         if line.starts_with(Index::LINE_START) {
-            let Index { space, name, arguments } = Index::from_json(line)?;
+            let Index { space, name, arguments, aliases } = Index::from_json(line)?;
             self.indexes.add(&Key::in_space(space, name.clone())?);
             self.select(space.number());
-            self.push(words("FT.CREATE").chain([name]).chain(arguments));
+            self.push(words("FT.CREATE").chain([name.clone()]).chain(arguments));
+            for alias in aliases {
+                self.push(words("FT.ALIASUPDATE").chain([alias, name.clone()]));
+            }
             return Ok(());
         }
         let line: Line = serde_json::from_slice(line)?;

@@ -11,13 +11,14 @@ const READS_WHOLE_KEY: [&str; 7] =
     ["hgetall", "hkeys", "hvals", "smembers", "copy", "linsert", "getbit"];
 /// The first three only store their count. The next change the server, and use no data. The last
 /// repeats an `FT.AGGREGATE`.
-const EXEMPT: [&str; 7] = [
+const EXEMPT: [&str; 8] = [
     "xsetid",
     "xgroup|create",
     "xgroup|setid",
     "client|kill",
     "config|set",
     "ft.create",
+    "ft.alter",
     "ft.cursor",
 ];
 /// Lua's `unpack` returns fewer than 8,000 values.

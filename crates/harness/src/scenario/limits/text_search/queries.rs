@@ -28,6 +28,8 @@ pub(super) enum Group {
     BesideRediSearch,
     BesideSqlite,
     Facets,
+    /// SQLite has no such words.
+    Typos,
 }
 
 pub(super) struct Query {
@@ -119,8 +121,19 @@ const FACETS: &[Kind] = &[
     ("facet", Output::Facet("priority"), |s| all(&[s.common()])),
 ];
 
+const TYPOS: &[Kind] = &[
+    ("typo", Output::Best, |s| fuzzy(&s.misspelled(Source::rare))),
+    ("typo", Output::Best, |s| fuzzy(&s.misspelled(Source::middling))),
+    ("typo", Output::Best, |s| fuzzy(&s.misspelled(Source::common))),
+];
+
 pub(super) fn kinds() -> Vec<&'static str> {
-    let kinds = BESIDE_REDISEARCH.iter().chain(BESIDE_SQLITE).chain(FACETS).map(|&(kind, ..)| kind);
+    let kinds = BESIDE_REDISEARCH
+        .iter()
+        .chain(BESIDE_SQLITE)
+        .chain(FACETS)
+        .chain(TYPOS)
+        .map(|&(kind, ..)| kind);
     BTreeSet::from_iter(kinds).into_iter().collect()
 }
 
@@ -140,6 +153,8 @@ pub(super) fn draw(corpus: &Corpus, seed: u64) -> anyhow::Result<Vec<Query>> {
     add(Group::BesideSqlite, &[("count", Output::Count, |_| everything())], 1);
     add(Group::BesideSqlite, BESIDE_SQLITE, DRAWS_PER_KIND);
     add(Group::Facets, FACETS, DRAWS_PER_KIND);
+    add(Group::Typos, &[("typo", Output::Best, |_| fuzzy("postgress"))], 1);
+    add(Group::Typos, TYPOS, DRAWS_PER_KIND);
     Ok(queries)
 }
 
@@ -212,6 +227,10 @@ fn prefix(start: &str) -> Condition {
     text(format!("{start}*"), format!("{start}*"))
 }
 
+fn fuzzy(word: &str) -> Condition {
+    Condition { redis: format!("%{word}%"), ..Condition::default() }
+}
+
 fn tag(field: &str, tag: &str) -> Condition {
     filter(format!("@{field}:{{{tag}}}"), format!("{field} = '{tag}'"))
 }
@@ -276,6 +295,14 @@ impl<'a> Source<'a> {
                 return start;
             }
         }
+    }
+
+    /// A word with one letter replaced.
+    fn misspelled(&mut self, word: fn(&mut Self) -> String) -> String {
+        let mut word = word(self);
+        let at = self.rng.below(word.len() as u64) as usize;
+        word.replace_range(at..=at, if word[at..].starts_with('x') { "y" } else { "x" });
+        word
     }
 
     fn text(&mut self) -> &'a Text {

@@ -13,6 +13,7 @@ const MEAN_RATIO_MAX: f64 = 0.5;
 /// A query must stay below one of these two.
 const RATIO_MAX: f64 = 3.0;
 const CPU_MS_MAX: f64 = 3.0;
+const TYPO_RATIO_MAX: f64 = 5.0;
 
 pub(super) struct Row<'a> {
     pub(super) query: &'a Query,
@@ -36,7 +37,9 @@ impl<'a> Row<'a> {
         let mut cells = Vec::new();
         let mut totals = Vec::new();
         for store in stores {
-            if store.name == REDISEARCH && query.group == Group::BesideSqlite {
+            if let (REDISEARCH, Group::BesideSqlite) | (SQLITE, Group::Typos) =
+                (store.name, query.group)
+            {
                 continue;
             }
             let name = store.name;
@@ -121,6 +124,7 @@ pub(super) fn report(rows: &[Row], report: &mut Report) {
         (Group::BesideRediSearch, REDISEARCH),
         (Group::BesideSqlite, SQLITE),
         (Group::Facets, REDISEARCH),
+        (Group::Typos, REDISEARCH),
     ] {
         let mut rows = Vec::from_iter(rows.iter().filter(|row| row.query.group == group));
         let order = |row: &Row| row.ratio(peer).unwrap_or_else(|| row.flotilla().cpu_ms());
@@ -132,14 +136,18 @@ pub(super) fn report(rows: &[Row], report: &mut Report) {
                 continue;
             };
             let cpu_ms = row.flotilla().cpu_ms();
-            let is_quick = ratio <= RATIO_MAX || cpu_ms <= CPU_MS_MAX;
+            let is_quick = match group {
+                Group::Typos => ratio <= TYPO_RATIO_MAX,
+                _ => ratio <= RATIO_MAX || cpu_ms <= CPU_MS_MAX,
+            };
             let missed = format!("{label}: {cpu_ms:.1} ms, {ratio:.1} times {peer}");
             report.bar(is_quick || peer != REDISEARCH, missed);
             report.figure(label, format!("{ratio:.2} of {peer}; {}", row.costs()));
         }
         if let Some(mean) = geometric_mean(rows.iter().filter_map(|row| row.ratio(peer))) {
             let name = format!("geometric mean of {} queries, {FLOTILLA} over {peer}", rows.len());
-            let mean_max = if peer == REDISEARCH { MEAN_RATIO_MAX } else { f64::INFINITY };
+            let has_target = peer == REDISEARCH && group != Group::Typos;
+            let mean_max = if has_target { MEAN_RATIO_MAX } else { f64::INFINITY };
             report.ratio(&name, mean, ..=mean_max);
         }
     }

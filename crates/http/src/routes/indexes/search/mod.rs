@@ -9,7 +9,7 @@ use crate::request_body::RequestBody;
 use crate::response::{Response, problem_of};
 use flotilla_api::http::{JsonBody, Query};
 use flotilla_api::{ErrorCode, Problem};
-use flotilla_searcher::Access;
+use flotilla_searcher::{Access, Error};
 use serde::Deserialize;
 use statements::Translator;
 use std::collections::BTreeSet;
@@ -27,6 +27,9 @@ pub(crate) const PARAMETERS: &[&str] = &[
     "vector_field",
     "facet",
     "facet_limit",
+    "fuzzy",
+    "language",
+    "highlight",
 ];
 const BODY_BYTES_MAX: usize = 1 << 20;
 const LIMIT_DEFAULT: usize = 10;
@@ -50,6 +53,13 @@ struct Parameters {
     #[serde(default)]
     facet: BTreeSet<String>,
     facet_limit: Option<usize>,
+    /// Whether the words of `text` may have typos.
+    fuzzy: Option<bool>,
+    /// That of the words in `q` and `text`.
+    language: Option<String>,
+    /// The text fields of which each result gets a marked copy.
+    #[serde(default)]
+    highlight: BTreeSet<String>,
 }
 
 pub(crate) async fn get(request: &HttpRequest<'_>, name: &str) -> Result<Response, Problem> {
@@ -72,17 +82,22 @@ async fn search(
     parameters: Parameters,
 ) -> Result<Response, Problem> {
     let indexes = Indexes::of(request)?;
-    let (index, mut memory) = indexes.load(name, Access::Search).await?;
-    let searcher = indexes.searcher()?;
-    let timeout = request.time_left()?;
-    let translator =
-        Translator { parameters: &parameters, searcher: &searcher, index: &index, timeout };
-    let (ranked, facets) = (translator.ranking()?, translator.facets()?);
-    let statements = ranked.statements().iter().chain(facets.as_ref().map(|own| &own.statement));
-    memory.grow(statements.map(|one| one.search.memory_bytes).sum()).map_err(problem_of)?;
-    let found = searcher.browse(&index, Some(&ranked), facets.as_ref()).await;
-    let (results, counts) = found.map_err(problem)?;
-    json_response(request, parameters.encode(results, counts, &index.schema))
+    loop {
+        let (index, mut memory) = indexes.load(name, Access::Search).await?;
+        let searcher = indexes.searcher()?;
+        let timeout = request.time_left()?;
+        let translator =
+            Translator { parameters: &parameters, searcher: &searcher, index: &index, timeout };
+        let (ranked, facets) = (translator.ranking()?, translator.facets()?);
+        let statements =
+            ranked.statements().iter().chain(facets.as_ref().map(|own| &own.statement));
+        memory.grow(statements.map(|one| one.search.memory_bytes).sum()).map_err(problem_of)?;
+        let found = searcher.browse(&index, Some(&ranked), facets.as_ref()).await;
+        if !matches!(found, Err(Error::Changed)) {
+            let (results, counts) = found.map_err(problem)?;
+            return json_response(request, parameters.encode(results, counts, &index.schema));
+        }
+    }
 }
 
 fn bad_parameter(detail: impl Into<String>) -> Problem {
@@ -117,6 +132,9 @@ impl Parameters {
             vector_field: text("vector_field")?,
             facet: query.text("facet")?.into_iter().flat_map(names).collect(),
             facet_limit: count("facet_limit")?,
+            fuzzy: query.switch("fuzzy")?,
+            language: text("language")?,
+            highlight: query.text("highlight")?.into_iter().flat_map(names).collect(),
         })
     }
 

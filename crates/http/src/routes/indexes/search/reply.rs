@@ -15,7 +15,7 @@ use std::cmp::Reverse;
 impl Parameters {
     pub(super) fn encode(
         &self,
-        Results { total, hits, mut contents }: Results,
+        Results { total, rejected, hits, mut contents }: Results,
         facets: Vec<TagCounts>,
         schema: &Schema,
     ) -> Vec<u8> {
@@ -31,7 +31,12 @@ impl Parameters {
                 members += &format!(",\"distance\":{}", json!(hit.distance));
             }
             out.extend_from_slice(members.as_bytes());
-            match contents.remove(&hit.key) {
+            let mut content = contents.remove(&hit.key);
+            if let Some(Content(pairs)) = content.as_mut().filter(|_| !self.highlight.is_empty()) {
+                let marked = Vec::from_iter(pairs.drain(..self.highlight.len()));
+                write_object(&mut out, "highlights", &marked, lossy_text);
+            }
+            match content.filter(|_| self.keys_only != Some(true)) {
                 Some(Content(mut pairs)) if schema.value_type == ValueType::Json => {
                     let (_, text) = pairs.pop().expect("a document follows its other values");
                     out.extend_from_slice(b",\"document\":");
@@ -46,6 +51,9 @@ impl Parameters {
             out.push(b'}');
         }
         out.push(b']');
+        if rejected > 0 {
+            out.extend_from_slice(format!(",\"rejected\":{rejected}").as_bytes());
+        }
         if !facets.is_empty() {
             self.write_facets(&mut out, facets);
         }
@@ -89,10 +97,14 @@ fn write_hash(out: &mut Vec<u8>, pairs: Vec<(Bytes, Bytes)>) {
         str::from_utf8(value).is_ok() && !value.iter().any(is_control)
     };
     let (texts, others): (Vec<_>, Vec<_>) = pairs.into_iter().partition(is_text);
-    write_object(out, "hash", &texts, |value| String::from_utf8_lossy(value).into_owned());
+    write_object(out, "hash", &texts, lossy_text);
     if !others.is_empty() {
         write_object(out, "hash_b64", &others, |value| BASE64_STANDARD.encode(value));
     }
+}
+
+fn lossy_text(value: &[u8]) -> String {
+    String::from_utf8_lossy(value).into_owned()
 }
 
 fn write_object(

@@ -4,7 +4,8 @@ use super::{DISTANCE, LIMIT_DEFAULT, Parameters, bad_parameter};
 use crate::routes::indexes::problem;
 use bytes::Bytes;
 use flotilla_api::{ErrorCode, Problem};
-use flotilla_search::{Field, Kind, Schema, Statement, VectorFormat};
+use flotilla_search::limits::FUZZY_CHARACTERS_MAX;
+use flotilla_search::{Field, HTML_OPTION, Kind, Schema, Statement, VectorFormat};
 use flotilla_searcher::{Facets, Index, Ranked, Searcher};
 use flotilla_types::ValueType;
 use std::ops::Range;
@@ -12,6 +13,8 @@ use std::time::Duration;
 
 /// A hybrid search fuses at least so many results of each ranking.
 const WINDOW_MIN: usize = 100;
+/// With `fuzzy`, a word of so many characters may have one typo, and two.
+const CHARACTERS_FOR_TYPOS: [usize; 2] = [4, 9];
 
 pub(super) struct Translator<'a> {
     pub(super) parameters: &'a Parameters,
@@ -28,11 +31,17 @@ impl<'a> Translator<'a> {
         let (parameters, schema) = (self.parameters, &self.index.schema);
         let offset = parameters.offset.unwrap_or(0);
         let page = offset..offset.saturating_add(parameters.limit.unwrap_or(LIMIT_DEFAULT));
-        let is_text = |field: &Field| matches!(field.kind, Kind::Text { .. }) && field.is_indexed;
-        if parameters.text().is_some() && !schema.fields.iter().any(is_text) {
+        if parameters.text().is_some() && !schema.fields.iter().any(Field::has_words) {
             return Err(Problem::new(ErrorCode::BadQuery, "the index has no text field"));
         }
+        if parameters.fuzzy == Some(true) && parameters.text.is_none() && self.filter().is_some() {
+            return Err(bad_parameter("fuzzy applies to text: in a query, write %word%"));
+        }
         let mut options = self.order(offset)?;
+        if !parameters.highlight.is_empty() {
+            options.extend([HTML_OPTION.into(), parameters.highlight.len().to_string().into()]);
+            options.extend(parameters.highlight.iter().cloned().map(Bytes::from));
+        }
         options.extend((parameters.keys_only == Some(true)).then(|| "NOCONTENT".into()));
         let Some(numbers) = &parameters.vector else {
             if parameters.vector_field.is_some() {
@@ -53,7 +62,7 @@ impl<'a> Translator<'a> {
         Ok(Ranked::Fused {
             both: Box::new([first_keys(self.by_text())?, first_keys(by_vector(window)?)?]),
             metric: format.metric,
-            content: self.statement(QueryText("*".into(), Vec::new()), page.clone(), &options)?,
+            content: self.statement(self.by_text(), page.clone(), &options)?,
             page,
         })
     }
@@ -105,6 +114,11 @@ impl<'a> Translator<'a> {
         for (position, word) in self.index.schema.words_of(text.as_bytes()).into_iter().enumerate()
         {
             names.push(format!("$w{position}"));
+            let length = word.chars().count();
+            let typos = CHARACTERS_FOR_TYPOS.iter().filter(|least| length >= **least).count();
+            if self.parameters.fuzzy == Some(true) && typos > 0 && length <= FUZZY_CHARACTERS_MAX {
+                names.push(format!("{0}$w{position}{0}", "%".repeat(typos)));
+            }
             pairs.extend([format!("w{position}").into(), word.into()]);
         }
         let any = if names.is_empty() { "-*".to_owned() } else { names.join("|") };
@@ -132,6 +146,9 @@ impl<'a> Translator<'a> {
         let mut words = vec![query];
         words.extend(shared.split(' ').map(|word| Bytes::from(word.to_owned())));
         words.extend_from_slice(options);
+        if let Some(language) = &self.parameters.language {
+            words.extend(["LANGUAGE".into(), language.clone().into()]);
+        }
         if !pairs.is_empty() {
             words.extend(["PARAMS".into(), pairs.len().to_string().into()]);
             words.extend(pairs);

@@ -5,6 +5,7 @@ use super::Migration;
 use crate::import::Import;
 use crate::indexes::{self, ClusterIndexes};
 use flotilla_input::Index;
+use flotilla_redis_source::IndexDefinition;
 
 impl Migration<'_> {
     /// Returns those that can be copied, and the lines for the others.
@@ -12,9 +13,9 @@ impl Migration<'_> {
         let found = self.copier.source.indexes().await?;
         let mut left_out = Vec::from_iter(found.left_out);
         let mut valid = Vec::new();
-        for ((database, name), arguments) in found.definitions {
+        for ((database, name), IndexDefinition { arguments, aliases }) in found.definitions {
             let space = self.target_of(database).expect("only the first 16 databases are asked");
-            let index = Index { space, name, arguments };
+            let index = Index { space, name, arguments, aliases };
             match indexes::check(&index) {
                 Ok(()) => valid.push(index),
                 Err(line) => left_out.push(line),
