@@ -52,6 +52,38 @@ pub(super) fn fill_index(cluster: &mut TestCluster) {
     await_rows(cluster, 200);
 }
 
+/// An index in two languages, with an alias; its backup and export.
+pub(super) fn fill_aliases(cluster: &mut TestCluster) {
+    let mut redis = start_with(cluster, current_binary());
+    redis.run("FT.CREATE texts LANGUAGE german LANGUAGE_FIELD l SCHEMA t TEXT n NUMERIC");
+    redis.run("FT.ALIASADD live texts");
+    for fields in ["de t Dateien", "fr t chevaux l french", "rejected n x"] {
+        redis.run(&format!("HSET {fields}"));
+    }
+    await_rows(cluster, 2);
+    cluster.command_of(current_binary(), "backup backup");
+    cluster.command_of(current_binary(), "export export");
+    cluster.stop_all();
+}
+
+#[test]
+fn recorded_aliases_and_languages_open_whole() {
+    let assert_found = |redis: &mut Redis| {
+        for (query, key) in [("Datei", "de"), ("cheval LANGUAGE french", "fr")] {
+            let found = Value::Array(vec![Value::Integer(1), Value::bulk(key)]);
+            assert_eq!(redis.run(&format!("FT.SEARCH live {query} NOCONTENT")), found);
+        }
+    };
+    let mut recorded = TestCluster::unpack("level-7", "one-aliases");
+    assert_found(&mut start_with(&mut recorded, current_binary()));
+    for (command, file) in [("restore", "backup"), ("import", "export")] {
+        let mut empty = TestCluster::new(1);
+        let mut redis = start_with(&mut empty, current_binary());
+        empty.command_of(current_binary(), &format!("{command} {}", recorded.path(file).display()));
+        assert_found(&mut redis);
+    }
+}
+
 fn await_rows(cluster: &TestCluster, documents: u64) {
     cluster.wait_for("the rows of the index", || {
         let index = &cluster.json("/v1/cluster")["indexes"][0];

@@ -13,6 +13,7 @@ mod earlier_binaries;
 mod first_start;
 mod names;
 mod packed_writes;
+mod partial_writes;
 mod redis_7_4;
 mod refusals;
 mod replicas;

@@ -8,7 +8,7 @@ use crate::releases::collections::start_with;
 use crate::releases::content::Content;
 use crate::releases::{
     RELEASE_01, RELEASE_02, archive, current_binary, current_source, documents, fixtures, names,
-    packed_writes, users,
+    packed_writes, partial_writes, users,
 };
 use std::fs;
 
@@ -95,6 +95,16 @@ fn record_level_7() {
         let mut cluster = TestCluster::new(1);
         documents::fill_index(&mut cluster);
         cluster.stop_all();
+        cluster
+    });
+    record("level-7", "one-parts", || {
+        let mut cluster = TestCluster::new(1);
+        partial_writes::fill(&mut cluster);
+        cluster
+    });
+    record("level-7", "one-aliases", || {
+        let mut cluster = TestCluster::new(1);
+        documents::fill_aliases(&mut cluster);
         cluster
     });
     record("level-7", "one-users", || {
