@@ -154,4 +154,17 @@ impl Parsed {
         };
         operations.iter().any(|operation| operation.mutation().is_some())
     }
+
+    /// The most bytes that a command on bits fetches for its short reply.
+    #[inline]
+    pub fn bytes_of_bits(&self) -> u64 {
+        let Parsed::Keys(Plan { operations, shape: crate::Shape::Bits(_) }) = self else {
+            return 0;
+        };
+        let bytes_of = |operation: &Operation| match operation {
+            Operation::Range(range) => range.first.abs_diff(range.last).saturating_add(1),
+            _ => 0,
+        };
+        operations.iter().map(bytes_of).fold(0, u64::saturating_add)
+    }
 }

@@ -4,7 +4,16 @@
 
 use crate::{DEPTH_MAX, Error, VALUES_MAX};
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::ops::Range;
+
+/// To skip a shorter value costs about as much as to remember it.
+const REMEMBERED_BYTES_MIN: usize = 1 << 10;
+
+/// The ends of the long values in one text that paths have skipped, by their starts. So further
+/// paths need not pass them again.
+#[derive(Debug, Default)]
+pub struct Ends(BTreeMap<u32, u32>);
 
 /// An element of an array, or a member of an object.
 #[derive(Clone, Copy, Debug)]
@@ -48,9 +57,38 @@ impl<'a> Children<'a> {
         Children { text, is_object: first == Some(&b'{'), at, is_first: true }
     }
 
-    /// How far it has read.
-    pub(crate) fn offset(&self) -> usize {
-        self.at
+    /// Like `next`, but it skips no value whose end is remembered. Also returns the bytes that it
+    /// has passed.
+    #[inline]
+    pub(crate) fn next_with(&mut self, ends: &mut Ends) -> (Option<Child>, usize) {
+        let mut start = self.at;
+        if !std::mem::take(&mut self.is_first) {
+            if let Some(end) = ends.0.get(&(start as u32)) {
+                self.at = *end as usize;
+                start = self.at;
+            } else {
+                self.at = value_end(self.text, start);
+                if self.at - start >= REMEMBERED_BYTES_MIN {
+                    ends.0.insert(start as u32, self.at as u32);
+                }
+            }
+            if self.text.get(self.at) != Some(&b',') {
+                return (None, self.at - start);
+            }
+        }
+        (self.enter(), self.at - start)
+    }
+
+    /// Reads the start of the child after a bracket or a comma.
+    #[inline]
+    fn enter(&mut self) -> Option<Child> {
+        let (text, start) = (self.text, self.at + 1);
+        let value = if self.is_object { string_end(text, start) + 1 } else { start };
+        if matches!(text.get(start), None | Some(b']' | b'}')) || value >= text.len() {
+            return None;
+        }
+        self.at = value;
+        Some(Child { start: start as u32, value: value as u32 })
     }
 
     /// Each child with the range of its value.
@@ -81,13 +119,7 @@ impl Iterator for Children<'_> {
                 return None;
             }
         }
-        let start = self.at + 1;
-        let value = if self.is_object { string_end(text, start) + 1 } else { start };
-        if matches!(text.get(start), None | Some(b']' | b'}')) || value >= text.len() {
-            return None;
-        }
-        self.at = value;
-        Some(Child { start: start as u32, value: value as u32 })
+        self.enter()
     }
 }
 

@@ -3,7 +3,8 @@
 use crate::Error;
 use crate::hash::Hash;
 use bytes::Bytes;
-use flotilla_json::{PATTERNS_MAX, Path, STEPS_MAX, Value, Work, memory_bytes_to_parse};
+use flotilla_json::text::Ends;
+use flotilla_json::{Match, PATTERNS_MAX, Path, STEPS_MAX, Value, Work, memory_bytes_to_parse};
 use flotilla_types::{Timestamp, ValueType};
 use std::borrow::Cow;
 use std::cell::{Cell, OnceCell, RefCell};
@@ -29,22 +30,40 @@ enum Stored {
 #[derive(Default)]
 struct Json {
     text: Bytes,
+    ends: RefCell<Ends>,
     selected: Selected,
     /// The bytes of text that have been parsed.
     parsed_bytes: Cell<usize>,
-    /// Bounds the memory of values that several paths select.
+    /// Bounds the memory of values that are part of different selections.
     copies: RefCell<Work>,
 }
 
 /// The values that paths have selected. The list only grows, so they can be borrowed.
 #[derive(Default)]
-struct Selected(OnceCell<Box<(Vec<Value>, Selected)>>);
+struct Selected(OnceCell<Box<Selection>>);
+
+struct Selection {
+    matches: Vec<Match>,
+    values: Vec<Value>,
+    next: Selected,
+}
 
 impl Json {
     fn select(&self, path: &Path, work: &mut Work) -> Result<&[Value], flotilla_json::Error> {
+        let matches = path.select_with(&self.text, &mut self.ends.borrow_mut(), work)?;
+        if matches.is_empty() {
+            return Ok(&[]);
+        }
+        let mut last = &self.selected;
+        while let Some(earlier) = last.0.get() {
+            if earlier.matches == matches {
+                return Ok(&earlier.values);
+            }
+            last = &earlier.next;
+        }
         let mut values = Vec::new();
-        for found in path.select(&self.text, work)? {
-            let text = &self.text[found.value];
+        for found in &matches {
+            let text = &self.text[found.value.clone()];
             self.parsed_bytes.update(|bytes| bytes + text.len());
             // The limits of a document bound its first copy.
             if self.parsed_bytes.get() > self.text.len() {
@@ -52,14 +71,8 @@ impl Json {
             }
             values.push(Value::parse(text)?);
         }
-        if values.is_empty() {
-            return Ok(&[]);
-        }
-        let mut last = &self.selected;
-        while let Some(next) = last.0.get() {
-            last = &next.1;
-        }
-        Ok(&last.0.get_or_init(|| Box::new((values, Selected::default()))).0)
+        let next = Selected::default();
+        Ok(&last.0.get_or_init(|| Box::new(Selection { matches, values, next })).values)
     }
 }
 
@@ -67,7 +80,7 @@ impl Drop for Selected {
     /// Without recursion.
     fn drop(&mut self) {
         while let Some(mut next) = self.0.take() {
-            self.0 = std::mem::take(&mut next.1.0);
+            self.0 = std::mem::take(&mut next.next.0);
         }
     }
 }

@@ -46,6 +46,16 @@ impl BitField {
         writes.map(|field| field.bytes().end).max().unwrap_or(0)
     }
 
+    /// The bytes that these fields change or add.
+    pub fn changes(fields: &[BitField], old: &FieldBytes) -> FieldBytes {
+        let mut new = old.clone();
+        for field in fields {
+            field.apply(&mut new);
+        }
+        new.retain(|at, byte| old.get(at) != Some(byte));
+        new
+    }
+
     /// Returns the reply. `None` if it overflows, and must fail.
     pub fn apply(&self, bytes: &mut FieldBytes) -> Option<i64> {
         let byte_at = |at| i128::from(bytes.get(&at).copied().unwrap_or(0));

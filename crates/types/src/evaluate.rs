@@ -223,11 +223,7 @@ impl KeyState<'_> {
                 old.extend(range.zip(buffer.drain(..)));
             }
         }
-        let mut new = old.clone();
-        for field in fields {
-            field.apply(&mut new);
-        }
-        new.retain(|at, byte| old.get(at) != Some(byte));
+        let new = BitField::changes(fields, &old);
         if new.is_empty() && length <= old_bytes {
             return self.fail_condition();
         }

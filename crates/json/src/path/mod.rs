@@ -8,7 +8,7 @@ mod expression;
 mod parse;
 mod select;
 
-use crate::text::{Child, value_end};
+use crate::text::{Child, Ends, value_end};
 use crate::{Error, STEPS_MAX, Value};
 use expression::Expression;
 use parse::Syntax;
@@ -190,12 +190,25 @@ impl Path {
     /// # Errors
     /// If `work` has too few steps.
     pub fn select(&self, text: &[u8], work: &mut Work) -> Result<Vec<Match>, Error> {
+        self.select_with(text, &mut Ends::default(), work)
+    }
+
+    /// Like [`Path::select`], for one of several paths. All `ends` must be those of this text.
+    ///
+    /// # Errors
+    /// If `work` has too few steps.
+    pub fn select_with(
+        &self,
+        text: &[u8],
+        ends: &mut Ends,
+        work: &mut Work,
+    ) -> Result<Vec<Match>, Error> {
         if self.is_root() {
             return Ok(vec![Match { start: 0, value: 0..text.len() }]);
         }
         let mut matches = Vec::new();
         let root = Child { start: 0, value: 0 };
-        Walk::new(text, work).follow(&self.segments, root, &mut |found, work| {
+        Walk::new(text, ends, work).follow(&self.segments, root, &mut |found, work| {
             let value = found.value as usize..value_end(text, found.value as usize);
             work.spend_on_text(value.len())?;
             matches.push(Match { start: found.start as usize, value });

@@ -1,7 +1,7 @@
 //! Follows a path through the text of a document, and pays for each step.
 
 use super::{Comparison, Expression, Filter, Operand, Pattern, Segment, Selector, Work};
-use crate::text::{Child, Children, value_end};
+use crate::text::{Child, Children, Ends, value_end};
 use crate::{DEPTH_MAX, Error, Value};
 use std::borrow::Cow;
 use std::cmp::Ordering;
@@ -20,6 +20,7 @@ type Found<'f> = dyn FnMut(Child, &mut Work) -> Result<(), Error> + 'f;
 
 pub(super) struct Walk<'a, 'w> {
     text: &'a [u8],
+    ends: &'w mut Ends,
     work: &'w mut Work,
     /// The levels that it has entered.
     depth: usize,
@@ -43,13 +44,12 @@ struct Known<'a> {
 }
 
 impl Known<'_> {
-    fn get(&mut self, position: usize, work: &mut Work) -> Result<Option<Child>, Error> {
+    fn get(&mut self, position: usize, walk: &mut Walk) -> Result<Option<Child>, Error> {
         while self.children.len() <= position
             && let Some(rest) = &mut self.rest
         {
-            let start = rest.offset();
-            let next = rest.next();
-            work.spend_on_text(rest.offset() - start)?;
+            let (next, passed_bytes) = rest.next_with(walk.ends);
+            walk.work.spend_on_text(passed_bytes)?;
             match next {
                 Some(child) => self.children.push(child),
                 None => self.rest = None,
@@ -59,18 +59,18 @@ impl Known<'_> {
     }
 
     /// A negative index counts from the end.
-    fn position_of(&mut self, index: i64, work: &mut Work) -> Result<i64, Error> {
+    fn position_of(&mut self, index: i64, walk: &mut Walk) -> Result<i64, Error> {
         if index >= 0 {
             return Ok(index);
         }
-        self.get(usize::MAX, work)?;
+        self.get(usize::MAX, walk)?;
         Ok(index + self.children.len() as i64)
     }
 }
 
 impl<'a, 'w> Walk<'a, 'w> {
-    pub(super) fn new(text: &'a [u8], work: &'w mut Work) -> Self {
-        Walk { text, work, depth: 0, from_root: Vec::new() }
+    pub(super) fn new(text: &'a [u8], ends: &'w mut Ends, work: &'w mut Work) -> Self {
+        Walk { text, ends, work, depth: 0, from_root: Vec::new() }
     }
 
     /// Each recursion enters a child, so the depth bounds the stack.
@@ -93,7 +93,7 @@ impl<'a, 'w> Walk<'a, 'w> {
         for selector in &segment.selectors {
             let (positions, step) = self.candidates(selector, bracket, &mut known)?;
             for position in positions.step_by(step) {
-                let Some(child) = known.get(position, self.work)? else { break };
+                let Some(child) = known.get(position, self)? else { break };
                 if let Selector::Filter(filter) = selector
                     && !self.passes(filter, child)?
                 {
@@ -105,7 +105,7 @@ impl<'a, 'w> Walk<'a, 'w> {
             }
         }
         if segment.is_recursive {
-            known.get(usize::MAX, self.work)?;
+            known.get(usize::MAX, self)?;
             self.depth += 1;
             for child in known.children {
                 self.follow(segments, child, found)?;
@@ -125,8 +125,12 @@ impl<'a, 'w> Walk<'a, 'w> {
         let positions = match (selector, bracket) {
             (Selector::Name(name), b'{') => {
                 let mut position = 0;
-                while let Some(member) = known.get(position, self.work)? {
-                    self.work.spend_on_text((member.value - member.start) as usize)?;
+                // Finding a member has paid for its first comparison.
+                let compared = known.children.len();
+                while let Some(member) = known.get(position, self)? {
+                    if position < compared {
+                        self.work.spend_on_text((member.value - member.start) as usize)?;
+                    }
                     if member.may_have_name_of(name.len())
                         && member.name(self.text) == name.as_bytes()
                     {
@@ -137,12 +141,12 @@ impl<'a, 'w> Walk<'a, 'w> {
                 position..position + 1
             }
             (&Selector::Index(index), b'[') => {
-                let position = usize::try_from(known.position_of(index, self.work)?);
+                let position = usize::try_from(known.position_of(index, self)?);
                 position.map_or(0..0, |position| position..position + 1)
             }
             (&Selector::Slice { start, end, step }, b'[') => {
-                let start = known.position_of(start.unwrap_or(0), self.work)?;
-                let end = known.position_of(end.unwrap_or(i64::MAX), self.work)?;
+                let start = known.position_of(start.unwrap_or(0), self)?;
+                let end = known.position_of(end.unwrap_or(i64::MAX), self)?;
                 return Ok((start.max(0) as usize..end.max(0) as usize, step));
             }
             (Selector::All | Selector::Filter(_), _) => 0..usize::MAX,

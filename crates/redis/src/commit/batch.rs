@@ -7,6 +7,9 @@ use crate::error::BatchError;
 use flotilla_commands::{CallRequest, Invocation, Parsed};
 use flotilla_types::{Check, IdMap, Key, Operation, ShardId};
 
+/// Commands that count or find bits in more bytes run in a call, which sends only their replies.
+const BYTES_OF_BITS_MAX: u64 = 64 << 10;
+
 /// A command, or the commands of a `MULTI`.
 pub(crate) struct Part<'a> {
     pub(crate) commands: &'a [Queued],
@@ -71,6 +74,7 @@ impl Batch<'_> {
 
     pub(super) fn content(&self) -> Content {
         let mut content = Content::Plans;
+        let mut bytes_of_bits = 0;
         for part in self.parts {
             for queued in part.commands {
                 match queued.parsed {
@@ -81,11 +85,11 @@ impl Batch<'_> {
                     ref parsed if parsed.edits_bits() && self.commands().nth(1).is_some() => {
                         return Content::NeedsExecutor;
                     }
-                    _ => {}
+                    ref parsed => bytes_of_bits += parsed.bytes_of_bits(),
                 }
             }
         }
-        content
+        if bytes_of_bits > BYTES_OF_BITS_MAX { Content::NeedsExecutor } else { content }
     }
 
     pub(super) fn work(&self, source: Source, content: Content) -> Work {

@@ -199,6 +199,23 @@ fn several_fields_can_select_the_same_large_array() {
 }
 
 #[test]
+fn many_fields_share_their_way_through_a_large_document() {
+    let join =
+        |count, item: &dyn Fn(usize) -> String| Vec::from_iter((0..count).map(item)).join(",");
+    let behind_text = format!(r#"{{"big":"{}","x":"z"}}"#, "x".repeat(6 << 20));
+    let members = format!(r#"{{{},"x":"z"}}"#, join(100_000, &|at| format!(r#""m{at}":0"#)));
+    let array = format!(r#"{{"t":[{}],"x":"z"}}"#, join(200_000, &|_| "null".to_owned()));
+    for (document, fields, path) in
+        [(behind_text, 130, "$.f"), (members, 26, "$.f"), (array, 3, "$.t")]
+    {
+        let schema = String::from_iter((0..fields).map(|at| format!(" {path} AS f{at} NUMERIC")));
+        let index = Index::of_documents(&format!("SCHEMA $.x AS x TAG{schema}"), &[document]);
+        let found = index.search_in(&index.shards, &words("@x:{z} NOCONTENT")).unwrap();
+        assert_eq!(found.keys(), "a", "{fields} fields");
+    }
+}
+
+#[test]
 fn content_beyond_its_limit_fails_the_search() {
     let index = Index::of_documents("SCHEMA $.t TAG", &[format!("\"{}\"", "x".repeat(1 << 20))]);
     let copies = String::from_iter((0..17).map(|number| format!(" $ AS c{number}")));

@@ -3,7 +3,7 @@
 use super::{Client, start_with};
 use crate::servers::on_one_thread;
 
-const WITHOUT_EFFECT: [(&str, &str); 8] = [
+const WITHOUT_EFFECT: [(&str, &str); 10] = [
     ("SET lock other NX", "$-1"),
     ("SET timed other NX PX 9000", "$-1"),
     ("SET absent v XX", "$-1"),
@@ -12,6 +12,8 @@ const WITHOUT_EFFECT: [(&str, &str); 8] = [
     ("GETDEL absent", "$-1"),
     ("EXPIRE absent 9", ":0"),
     ("PERSIST lock", ":0"),
+    ("SETBIT lock 1 1", ":1"),
+    ("SETBIT chunks 900000 1", ":1"),
 ];
 
 #[test]
@@ -22,6 +24,7 @@ fn failing_writes_append_no_entry_also_with_data_on_disk() {
             let mut client = Client::open(address).await;
             if !is_on_disk {
                 client.expect("SET lock me -> +OK\nSET timed me EX 9000 -> +OK").await;
+                client.expect("SETBIT chunks 900000 1 -> :0").await;
             }
             client.ask_until("GET lock", "$2 me").await;
             for (command, reply) in WITHOUT_EFFECT {
@@ -54,6 +57,28 @@ fn a_lock_is_free_at_its_deadline_and_after_a_pipelined_delete() {
         for _ in 0..100 {
             let replies = client.pipeline("DEL lock; DEL lock; SET lock c NX; SET lock d NX").await;
             assert_eq!(replies, ":1; :0; +OK; $-1");
+        }
+        server.stop().await;
+    });
+}
+
+#[test]
+fn a_bit_that_changes_or_extends_its_string_is_written() {
+    on_one_thread(async |directory| {
+        let (server, address) = start_with(directory.path(), |_| ()).await;
+        let mut client = Client::open(address).await;
+        for offset in [7, 900_007] {
+            let length = offset / 8 + 2;
+            let script = format!(
+                "SETBIT b {offset} 1 -> :0
+                 SETBIT b {offset} 1 -> :1
+                 SETBIT b {offset} 0 -> :1
+                 GETBIT b {offset} -> :0
+                 SETBIT b {} 0 -> :0
+                 STRLEN b -> :{length}",
+                offset + 1
+            );
+            client.expect(&script).await;
         }
         server.stop().await;
     });

@@ -64,3 +64,17 @@ fn a_multi_sets_many_bits_of_a_large_bitmap() {
         server.stop().await;
     });
 }
+
+#[test]
+fn a_multi_counts_the_bits_of_more_bytes_than_a_reply_may_have() {
+    on_one_thread(async |directory| {
+        let (server, address) = start_with(directory.path(), |_| ()).await;
+        let mut client = Client::open(address).await;
+        client.expect("SETBIT b 0 1 -> :0\nSETBIT b 900000 1 -> :0").await;
+        let commands = format!("MULTI; {} EXEC", "BITCOUNT b 0 31999;".repeat(2_200));
+        let replies = client.pipeline(&commands).await;
+        let end = &replies[replies.len() - 200..];
+        assert!(replies.ends_with(&format!("*2200{}", " :1".repeat(2_200))), "{end}");
+        server.stop().await;
+    });
+}

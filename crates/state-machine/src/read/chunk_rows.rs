@@ -10,11 +10,11 @@ use flotilla_storage::store::layout::{self, GENERATION_PREFIX_BYTES, RowKind, Ro
 use flotilla_types::{CHUNK_BYTES, Chunk, Chunks, Key, KeyHead, Version};
 use std::ops::Range;
 
-pub(crate) struct ChunkRows<'a, G> {
-    pub(crate) get: G,
-    pub(crate) row_prefix: RowPrefix,
-    pub(crate) key: &'a Key,
-    pub(crate) head: KeyHead,
+pub struct ChunkRows<'a, G> {
+    pub get: G,
+    pub row_prefix: RowPrefix,
+    pub key: &'a Key,
+    pub head: KeyHead,
 }
 
 pub(crate) fn chunk_row_key(row_prefix: RowPrefix, key: &Key, number: usize) -> Vec<u8> {
@@ -37,7 +37,9 @@ impl<G: Fn(&[u8]) -> Result<Option<Bytes>, StoreError>> ChunkRows<'_, G> {
         Ok(())
     }
 
-    pub(crate) fn read_range(&self, bytes: Range<usize>) -> Result<Bytes, StoreError> {
+    /// # Errors
+    /// If a chunk is missing or damaged.
+    pub fn read_range(&self, bytes: Range<usize>) -> Result<Bytes, StoreError> {
         let mut value = Vec::with_capacity(bytes.len());
         for (number, range) in Chunks::spanned_by(bytes) {
             value.extend_from_slice(&self.read(number)?.bytes[range]);

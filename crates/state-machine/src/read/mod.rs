@@ -1,7 +1,7 @@
 //! Reads rows without changing them.
 
 pub(crate) mod budget;
-pub(crate) mod chunk_rows;
+pub mod chunk_rows;
 pub mod databases;
 mod deadlines;
 pub mod key;

@@ -215,6 +215,8 @@ impl<S: StateStore> EntryApplier<'_, S> {
         let mut draft = Draft::new(start);
         draft.results.reserve_exact(operations.len());
         draft.writes.reserve_exact(operations.iter().filter_map(Operation::mutation).count());
+        // The fields of a bitmap are ranges of one row, which is verified only once.
+        let mut last_ranged: Option<(&Key, Option<Stored>)> = None;
         for operation in operations {
             if let Operation::Write(mutation) = operation
                 && let Some(result) = draft.amend(mutation, &mut self.effort)
@@ -226,6 +228,10 @@ impl<S: StateStore> EntryApplier<'_, S> {
             let mut current = match draft.overlay.get(key) {
                 _ if matches!(operation, Operation::Keep(_)) => None,
                 Some(written) => written.clone(),
+                None if matches!(operation, Operation::Range(_)) => match &last_ranged {
+                    Some((last, stored)) if *last == key => stored.clone(),
+                    _ => last_ranged.insert((key, self.find(key)?)).1.clone(),
+                },
                 None => self.find(key)?,
             };
             let present = current.as_mut().filter(|stored| !stored.head.is_expired(start.clock));

@@ -7,10 +7,12 @@ use crate::error_kind::{DAMAGED, THE_LIMIT_IS};
 use crate::limits::limit_text;
 use crate::{Context, Stop};
 use bytes::Bytes;
+use flotilla_json::text::Ends;
 use flotilla_json::{
     Error, Layout, Match, Path, STEPS_MAX, Value as Json, Work, memory_bytes_to_parse, text,
 };
 use flotilla_types::{Key, Lifetime, Tag, ValueType};
+use std::cell::RefCell;
 
 /// A unit of work parses or prints this many bytes.
 const PARSED_BYTES_PER_UNIT: usize = 4;
@@ -22,6 +24,7 @@ const MATCH_BYTES: usize = 96;
 pub(super) struct Document {
     key: Key,
     pub(super) text: Bytes,
+    ends: RefCell<Ends>,
 }
 
 /// Whether a change can make a document deeper, or give it more values.
@@ -40,7 +43,7 @@ impl Document {
     }
 
     pub(super) fn new(key: &Key, text: Bytes) -> Document {
-        Document { key: key.clone(), text }
+        Document { key: key.clone(), text, ends: RefCell::default() }
     }
 
     /// Opens the first key of a command, which must exist.
@@ -49,7 +52,8 @@ impl Document {
     }
 
     pub(super) fn select(&self, cx: &mut Context, path: &Path) -> Result<Vec<Match>, Stop> {
-        let matches = walk(cx, |work| path.select(&self.text, work))?;
+        let matches =
+            walk(cx, |work| path.select_with(&self.text, &mut self.ends.borrow_mut(), work))?;
         cx.hold(matches.len() * MATCH_BYTES)?;
         Ok(matches)
     }

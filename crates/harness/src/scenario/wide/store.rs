@@ -93,7 +93,7 @@ impl Store {
             let http = self.http.insert(NodeClient::new(cluster.addresses()[0], REPLY_TIME_MAX));
             http.exchange("GET", "/v1/kv/absent", &[]).await?;
         }
-        let before = self.cpu_time();
+        let before = thread_times(&self.process_ids());
         let first_cycle = self.cycles;
         let began = Instant::now();
         while self.cycles == first_cycle || began.elapsed() < time {
@@ -102,12 +102,13 @@ impl Store {
                 self.send(exchange).await?;
             }
         }
-        let used = self.cpu_time().saturating_sub(before);
+        // A thread may have ended, so the sum of all can shrink.
+        let after = thread_times(&self.process_ids());
+        let used_by = |(thread, time): (_, &Duration)| {
+            time.saturating_sub(before.get(thread).copied().unwrap_or_default())
+        };
+        let used: Duration = after.iter().map(used_by).sum();
         Ok(used.as_secs_f64() * 1e6 / (self.cycles - first_cycle) as f64)
-    }
-
-    fn cpu_time(&self) -> Duration {
-        thread_times(&self.process_ids()).into_values().sum()
     }
 
     async fn send(&mut self, exchange: Exchange) -> anyhow::Result<()> {

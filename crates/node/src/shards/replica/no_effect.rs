@@ -10,11 +10,16 @@ use crate::shards::requests::scan::ScanParts;
 use crate::turn::Context;
 use flotilla_protocol::request::{Reply, Request};
 use flotilla_protocol::transaction::ShardWrite;
+use flotilla_state_machine::read::chunk_rows::ChunkRows;
 use flotilla_state_machine::read::key::decode_stored;
 use flotilla_types::{
-    Change, Edit, Key, KeyUpdate, Mutation, MutationResult, Operation, OperationResult, Stored,
-    Timestamp, TransactionResult, Version, evaluate, planted_bug,
+    BitField, Change, Edit, FieldBytes, Key, KeyHead, KeyUpdate, Mutation, MutationResult,
+    Operation, OperationResult, Stored, Tag, Timestamp, TransactionResult, Version, evaluate,
+    planted_bug,
 };
+
+/// Each may have its own chunk, which the loop must verify.
+const BIT_FIELDS_MAX: usize = 8;
 
 /// Whether a look at the key is worth its time. A plain put always has an effect.
 fn may_have_no_effect(mutation: &Mutation) -> bool {
@@ -27,18 +32,21 @@ fn may_have_no_effect(mutation: &Mutation) -> bool {
     is_candidate && mutation.request_id.is_none() && !mutation.key.space().is_internal()
 }
 
-/// The operations of a transaction that may have no effect.
-fn candidates_of(request: &Request) -> Option<&[Operation]> {
+/// The operations of a transaction without checks.
+fn plain_operations(request: &Request) -> Option<&[Operation]> {
     let Request::WriteShard(_, step) = request else { return None };
     let ShardWrite::Run(part) = &**step else { return None };
     let transaction = &part.transaction;
-    let is_candidate = |operation: &Operation| match operation {
+    let is_plain = transaction.checks.is_empty() && transaction.request_id.is_none();
+    is_plain.then_some(&transaction.then)
+}
+
+fn is_candidate(operation: &Operation) -> bool {
+    match operation {
         Operation::Write(mutation) => may_have_no_effect(mutation),
         Operation::Get(_) | Operation::Head(_) => true,
         _ => false,
-    };
-    let is_plain = transaction.checks.is_empty() && transaction.request_id.is_none();
-    (is_plain && transaction.then.iter().all(is_candidate)).then_some(&transaction.then)
+    }
 }
 
 impl Replica {
@@ -81,8 +89,17 @@ impl Replica {
                     }
                     read => self.row(read.key(), cx)?.is_none().then_some(OperationResult::Absent),
                 };
-                let results = candidates_of(request)?.iter().map(result_of);
-                let results = results.collect::<Option<_>>()?;
+                let results = match plain_operations(request)? {
+                    [ranges @ .., Operation::Write(edit)]
+                        if let [Operation::Range(_), ..] = ranges =>
+                    {
+                        self.bits_without_effect(ranges, edit, cx)?
+                    }
+                    all if all.iter().all(is_candidate) => {
+                        all.iter().map(result_of).collect::<Option<_>>()?
+                    }
+                    _ => return None,
+                };
                 Reply::Transaction(TransactionResult { succeeded: true, results })
             }
         };
@@ -98,7 +115,56 @@ impl Replica {
         if mutation.deadline().is_some() && self.time(cx) != cx.time() {
             return None;
         }
-        let stored = self.row(&mutation.key, cx)?;
+        let (stored, clock) = self.row_that_stays(&mutation.key, cx)?;
+        let (result, update) = evaluate(mutation, stored.as_ref(), clock, Version(0));
+        matches!(update, KeyUpdate::Keep).then_some(result)
+    }
+
+    /// For a `SETBIT` or a `BITFIELD`, which reads the range of each field before its edit.
+    fn bits_without_effect(
+        &self,
+        ranges: &[Operation],
+        edit: &Mutation,
+        cx: &Context,
+    ) -> Option<Vec<OperationResult>> {
+        let Some(Edit::Bits { fields, value_bytes_max }) = edit.as_edit() else { return None };
+        let is_plain = edit.condition.is_always() && edit.request_id.is_none();
+        if !is_plain || ranges.len() != fields.len() || fields.len() > BIT_FIELDS_MAX {
+            return None;
+        }
+        let key = &edit.key;
+        let Stored { head, value, .. } = self.row_that_stays(key, cx)?.0?;
+        let KeyHead { version, tag, value_bytes, deadline, .. } = head;
+        let fits = BitField::length_for(fields) <= value_bytes.min(*value_bytes_max) as usize;
+        if tag != Tag::STRING || !fits {
+            return None;
+        }
+        // A chunk that is not in memory counts as missing, and so the write goes to the log.
+        let get = |row: &[u8]| Ok((cx.quick_read)(row).flatten());
+        let chunks = ChunkRows { get, row_prefix: self.row_prefix, key, head };
+        let mut old = FieldBytes::new();
+        let mut results = Vec::new();
+        for (field, read) in fields.iter().zip(ranges) {
+            let Operation::Range(range) = read else { return None };
+            let bytes = range.within(value_bytes as usize);
+            if range.key != *key || bytes != field.bytes() {
+                return None;
+            }
+            let value = match head.chunks {
+                0 => range.of(&value),
+                _ => chunks.read_range(bytes).ok()?,
+            };
+            old.extend(field.bytes().zip(value.iter().copied()));
+            results.push(OperationResult::Value { version, tag, value, expires_at: deadline });
+        }
+        let unchanged = MutationResult::ConditionFailed { present: Some(version) };
+        results.push(OperationResult::Written(unchanged));
+        BitField::changes(fields, &old).is_empty().then_some(results)
+    }
+
+    /// The row with the shard's time. `None` also if an entry would end the key.
+    fn row_that_stays(&self, key: &Key, cx: &Context) -> Option<(Option<Stored>, Timestamp)> {
+        let stored = self.row(key, cx)?;
         let mut clock = self.applied.clock();
         if let Some(end) = stored.as_ref().and_then(|stored| stored.head.end()) {
             // The shard's clock lags. An entry would advance it, and so end a key that is due.
@@ -108,8 +174,7 @@ impl Replica {
                 return None;
             }
         }
-        let (result, update) = evaluate(mutation, stored.as_ref(), clock, Version(0));
-        matches!(update, KeyUpdate::Keep).then_some(result)
+        Some((stored, clock))
     }
 
     /// The outer `None`: the row is damaged, or reading it would wait for the disk.
