@@ -48,7 +48,7 @@ use document::SeenKeys;
 use flotilla_types::Space;
 use json::JsonReader;
 use options::Format;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
 use table::TableReader;
 use text::Text;
@@ -84,6 +84,8 @@ struct Warnings {
     lines: BTreeMap<String, u64>,
     /// The first one that says that data is missing.
     loss: Option<String>,
+    /// The values of `--number-field` that some record has had.
+    found_number_fields: BTreeSet<String>,
 }
 
 impl Records {
@@ -188,6 +190,9 @@ impl Records {
             && !self.allows_incomplete
         {
             bail!("{loss}, or accept the loss with --allow-incomplete");
+        }
+        if record.is_none() && *count > 0 {
+            document::warn_about_absent_number_fields(options, warnings);
         }
         order.check(record.as_ref())?;
         if let (Some(record), Some(seen_keys)) = (&record, seen_keys) {

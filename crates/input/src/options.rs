@@ -46,6 +46,7 @@ pub struct InputOptions {
     /// Leave the cells and strings with this text out of their documents, such as NA, NULL or ''.
     /// Can be repeated.
     #[arg(long, value_name = "TEXT", requires = "documents", help_heading = "Documents")]
+    #[arg(allow_negative_numbers = true)]
     pub(super) empty_value: Vec<String>,
     /// Accept records with the same key. The later one wins.
     #[arg(long, requires = "documents", help_heading = "Documents")]

@@ -96,8 +96,11 @@ impl Definition {
     }
 
     /// # Errors
-    /// If the name is too long, or the index has too many.
+    /// If the name is empty or too long, or the index has too many.
     pub fn add_alias(&mut self, name: Bytes) -> Result<(), Error> {
+        if name.is_empty() {
+            return Err(Error::new("the alias is empty"));
+        }
         if name.len() > NAME_BYTES_MAX {
             return Err(Error::over_limit("an alias", NAME_BYTES_MAX, "bytes"));
         }
@@ -179,7 +182,8 @@ mod tests {
         let row: &[u8] = b"\x020123456789abcdef\x03\0\0\0\x06\0\0\0SCHEMA\x01\0\0\0t\x03\0\0\0TAG\
             \x01\0\0\0\x02\0\0\0to";
         let index = Definition::decode(&Definition::key_of(Space::DEFAULT, b"i"), row.into());
-        let index = index.unwrap();
+        let mut index = index.unwrap();
+        assert!(index.add_alias(Bytes::new()).is_err());
         assert_eq!((index.encode(), index.aliases), (row.into(), ["to".into()].into()));
         let alias = Alias::decode(&"\x03i".into()).unwrap();
         assert_eq!((alias.encode(), alias.index), ("\x03i".into(), "i".into()));

@@ -62,7 +62,7 @@ impl Meter {
     /// A step cannot end while it evaluates a segment, so that work has a limit.
     pub(crate) fn check(&self) -> Result<(), Stop> {
         if self.spent.get() > SEGMENT_WORK_MAX.saturating_add(self.share.get()) {
-            let subject = "the work of the query's patterns, phrases and ranges";
+            let subject = "the work of the query's patterns, phrases, ranges and highlights";
             return Err(Error::over_limit(subject, SEGMENT_WORK_MAX, "steps").into());
         }
         Ok(())

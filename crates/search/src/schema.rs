@@ -227,7 +227,8 @@ impl Schema {
         let locate = |identifier| Location::parse_stored(identifier, schema.value_type);
         schema.score_field = score_field.map(locate).transpose()?;
         schema.language_field = language_field.map(locate).transpose()?;
-        if schema.language != Language::ENGLISH && matches!(schema.stopwords, Stopwords::English) {
+        let is_english = schema.language == Language::ENGLISH && language_field.is_none();
+        if !is_english && matches!(schema.stopwords, Stopwords::English) {
             schema.stopwords = Stopwords::None;
         }
         Ok(schema)

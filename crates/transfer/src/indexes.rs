@@ -1,6 +1,7 @@
 //! Lists, creates and drops the indexes of a cluster.
 
 use anyhow::Context;
+use bytes::Bytes;
 use flotilla_api::ErrorCode;
 use flotilla_api::http::{Word, encode_segment};
 use flotilla_api::printable::escape;
@@ -71,6 +72,22 @@ impl ClusterIndexes {
     pub(crate) async fn has_name(&self, space: Space, name: &[u8]) -> anyhow::Result<bool> {
         let request = Request::new(Method::GET, format!("/v1/indexes/{}", encode_segment(name)));
         Ok(!has_code(&self.send(&request.in_database(space)).await?, ErrorCode::IndexAbsent))
+    }
+
+    /// Those that the index with this name has in the cluster.
+    pub(crate) async fn aliases_of(&self, index: &Index) -> anyhow::Result<Vec<Bytes>> {
+        let mut listed = self.list(index.space).await?.into_iter().flatten();
+        Ok(listed.find(|own| own.name == index.name).map_or_default(|own| own.aliases))
+    }
+
+    /// It need not exist.
+    pub(crate) async fn remove_alias(&self, space: Space, alias: &[u8]) -> anyhow::Result<()> {
+        let path = format!("/v1/aliases/{}", encode_segment(alias));
+        let response = self.send(&Request::new(Method::DELETE, path).in_database(space)).await?;
+        if !has_code(&response, ErrorCode::IndexAbsent) {
+            response.into_success()?;
+        }
+        Ok(())
     }
 
     pub(crate) async fn set_alias(&self, alias: &[u8], index: &Index) -> anyhow::Result<Response> {

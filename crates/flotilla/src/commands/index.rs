@@ -43,15 +43,16 @@ Examples:
     Create(CreateArgs),
     /// List the indexes of a database, with their sizes and progress.
     List(ListArgs),
-    /// Add fields to an index. It is built again, and its searches are slow until then.
+    /// Add fields to an index, for good. It is built again, and its searches are slow until then.
     Alter(AlterArgs),
     /// Drop an index and its aliases. Its keys stay.
     Drop(IndexTarget),
     /// Give an index another name, or move that name to it from another index.
     #[command(after_help = "Example:
+  flotilla index alias shop bikes    # let the application search `shop`
   flotilla index create bikes-2 --prefix bike: --language german about=text
   flotilla index list    # until its backfill is complete
-  flotilla index alias bikes bikes-2")]
+  flotilla index alias shop bikes-2")]
     Alias(AliasArgs),
     /// Delete an alias. Its index stays.
     Unalias(UnaliasArgs),
@@ -162,7 +163,11 @@ impl IndexArgs {
             IndexCommand::Alter(AlterArgs { index, fields }) => {
                 let body = json!({"fields": object_of(&fields)?}).to_string();
                 index.target.send(&index.request(Method::POST, "/fields").body(body)).await?;
-                print_line(&format!("the index {} is built again with these fields", index.index))?;
+                print_line(&format!(
+                    "added the fields; the index {} is being rebuilt",
+                    index.index
+                ))?;
+                index.get("").await.and_then(|details| name_rejected_key(&details));
             }
             IndexCommand::Alias(AliasArgs { alias, index }) => {
                 let request = alias_request(Method::PUT, &alias, &index.database);

@@ -64,6 +64,9 @@ fn find_number_field(
     warnings: &mut Warnings,
 ) -> Option<usize> {
     let position = find_name(names.iter().copied(), wanted)?;
+    if !warnings.found_number_fields.contains(wanted) {
+        warnings.found_number_fields.insert(wanted.to_owned());
+    }
     if names[position] != wanted {
         let name = excerpt(names[position]);
         warnings.add(
@@ -72,6 +75,15 @@ fn find_number_field(
         );
     }
     Some(position)
+}
+
+/// Runs after the last record, because JSON objects need not have the same fields.
+pub(super) fn warn_about_absent_number_fields(options: &InputOptions, warnings: &mut Warnings) {
+    for wanted in &options.number_field {
+        if !warnings.found_number_fields.contains(wanted) {
+            warnings.add(1, &format!("no record has the field `{wanted}` of --number-field"));
+        }
+    }
 }
 
 /// The positions of the names that `--ignore-field` leaves out.

@@ -35,12 +35,19 @@ pub(super) fn to_json(text: &str, marks: Marks) -> anyhow::Result<String> {
                 DecimalMark::Point
             }
         }
-        _ if is_spelled(DecimalMark::Point) || is_spelled(DecimalMark::Comma) => {
-            bail!("a mark in `{}` may separate thousands or decimals: {NAME_THE_MARK}", shown())
-        }
-        _ => DecimalMark::Point,
+        _ => match [DecimalMark::Point, DecimalMark::Comma].map(is_spelled) {
+            [true, true] => {
+                bail!("a mark in `{}` may separate thousands or decimals: {NAME_THE_MARK}", shown())
+            }
+            [true, false] => bail!("confirm the marks in `{}` with --decimal-mark point", shown()),
+            [false, true] => bail!("confirm the marks in `{}` with --decimal-mark comma", shown()),
+            [false, false] => DecimalMark::Point,
+        },
     };
     let Some(number) = spell(digits, mark) else {
+        if is_spelled(DecimalMark::Point) || is_spelled(DecimalMark::Comma) {
+            bail!("`{}` has another decimal mark than the declared one: correct it", shown());
+        }
         let example = if mark == DecimalMark::Comma { "-0,5" } else { "-0.5" };
         bail!(
             "`{}` is not a plain number such as 1234, {example} or 1e6: correct or empty it, name \

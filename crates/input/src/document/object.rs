@@ -16,6 +16,8 @@ pub(crate) fn from_object(
     warnings: &mut Warnings,
 ) -> anyhow::Result<Record> {
     let key = key_of(object, options.key_name())?;
+    let is_placeholder = !key.is_empty() && options.is_empty_value(&key);
+    ensure!(!is_placeholder, "the key is `{}`: fill it in", excerpt(&key));
     if key.trim() != key || key.contains(char::is_control) {
         warnings.add(line, "a key is imported with spaces around it, or with a control character");
     }

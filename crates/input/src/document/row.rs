@@ -60,9 +60,12 @@ impl DocumentColumns {
         for wanted in &options.number_field {
             let position =
                 find_number_field(&names, wanted, header.line, warnings).with_context(|| {
-                    format!(
-                        "no column is named `{wanted}`: give --number-field once for each column"
-                    )
+                    let advice = if wanted.contains(',') {
+                        "give --number-field once for each column".to_owned()
+                    } else {
+                        format!("the header has `{}`", excerpt(&names.join(", ")))
+                    };
+                    format!("no column is named `{wanted}`: {advice}")
                 })?;
             columns[position].kind = Kind::Number;
         }

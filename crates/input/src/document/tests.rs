@@ -184,3 +184,13 @@ fn plain_records_without_the_flag_recommend_it() {
         assert_refused(input, "--key-field id", "use --documents");
     }
 }
+
+#[test]
+fn flags_that_miss_their_target_in_json_are_reported() {
+    let input = "{\"id\":1}\n{\"id\":2,\"price\":\"5\"}";
+    assert_eq!(warnings(input, "--number-field price"), "");
+    let warned = warnings(input, "--number-field prize");
+    assert!(warned.contains("no record has the field `prize`"), "{warned}");
+    let error = read(r#"{"id":"-9"}"#, &format!("{BY_ID} --empty-value -9")).unwrap_err();
+    assert!(format!("{error:#}").contains("the key is `-9`"), "{error:#}");
+}

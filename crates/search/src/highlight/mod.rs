@@ -180,6 +180,9 @@ impl Search<'_> {
             if position > 0 {
                 printer.add(TEXT_SEPARATOR)?;
             }
+            // Stopwords and punctuation are no words, but must be passed too.
+            meter.spend(text.len());
+            meter.check()?;
             let marks = marks::find(self, field, text, fields.language(), meter)?;
             let Some(summary) = summary else {
                 printer.add_marked(text, 0..text.len(), &marks)?;

@@ -11,8 +11,9 @@ use flotilla_types::{Key, Rng, Slots, Space, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// With these weights, the order of additions changes no score.
-const SCHEMA: &str = "SCORE_FIELD rank LANGUAGE_FIELD tongue \
-    SCHEMA title TEXT WEIGHT 2 SORTABLE INDEXEMPTY body TEXT raw TEXT NOSTEM WEIGHT 0.5 t TAG INDEXMISSING n NUMERIC g GEO \
+const SCHEMA: &str = "SCORE_FIELD rank LANGUAGE_FIELD tongue STOPWORDS 2 the a \
+    SCHEMA title TEXT WEIGHT 2 SORTABLE INDEXEMPTY body TEXT \
+    raw TEXT NOSTEM WEIGHT 0.5 t TAG INDEXMISSING n NUMERIC g GEO \
     v VECTOR FLAT 6 TYPE FLOAT32 DIM 1 DISTANCE_METRIC L2";
 const LANGUAGES: [&str; 4] = ["english", "german", "french", "chinese"];
 const WORDS: [&str; 14] = [

@@ -75,3 +75,13 @@ fn long_tags_cannot_fill_the_memory() {
     let error = index.search("fox", &options).unwrap_err();
     assert!(error.contains("a text with its marks exceeds the limit"), "{error}");
 }
+
+#[test]
+fn a_text_without_words_counts_as_work_each_time_it_is_returned() {
+    let document = format!(r#"{{"t":"fox{}x y"}}"#, " ".repeat(1 << 20));
+    let index = Index::of_documents("SCHEMA $.t AS body TEXT", &[document]);
+    let names = String::from_iter((0..300).map(|number| format!(" body AS n{number}")));
+    let options = format!("SUMMARIZE LEN 1 FRAGS 1 RETURN 900{names}");
+    let error = index.search("fox", &options).map(drop).unwrap_err();
+    assert!(error.contains("highlights exceeds the limit"), "{error}");
+}

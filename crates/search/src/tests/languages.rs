@@ -21,20 +21,20 @@ fn a_word_finds_its_forms_in_the_language_of_the_index() {
     french.assert_finds("", &[("vies", "a b"), ("or", "c"), ("cheval", "d")]);
     let russian = index_of("LANGUAGE russian", &["Файлы", "с файлами", "ёлки"]);
     russian.assert_finds("", &[("файл", "a b"), ("елка", "c")]);
-    index_of("LANGUAGE turkish", &["İstanbul", "kitaplar"])
-        .assert_finds("", &[("istanbul", "a"), ("kitap", "b")]);
+    let turkish = index_of("LANGUAGE turkish", &["İstanbul", "kitaplar", "Işıklar", "KAPI"]);
+    turkish.assert_finds("", &[("istanbul", "a"), ("kitap", "b"), ("ışık", "c"), ("kapı", "d")]);
     index_of("LANGUAGE german STOPWORDS 1 die", &["Datei"]).assert_finds("", &[("die Datei", "a")]);
 }
 
 #[test]
 fn a_key_can_name_its_own_language() {
     let documents = [
-        r#"{"l":"german","t":"Dateien"}"#,
+        r#"{"l":"german","t":"Dateien will"}"#,
         r#"{"t":"Dateien files"}"#,
         r#"{"l":"klingon","t":"files"}"#,
     ];
     let index = Index::of_documents("LANGUAGE_FIELD $.l SCHEMA $.t AS t TEXT", &documents);
-    index.assert_finds("LANGUAGE german", &[("Datei", "a"), ("Dateien", "a b")]);
+    index.assert_finds("LANGUAGE german", &[("Datei", "a"), ("Dateien", "a b"), ("will", "a")]);
     index.assert_finds("", &[("file", "b c")]);
 }
 

@@ -49,7 +49,7 @@ fn work_of_patterns_in_one_segment_has_a_limit() {
     let index = Index::of_documents("SCHEMA $.t AS t TEXT", &[document]);
     let patterns = repeat(1_000, "|", |n| format!("*x{n}"));
     let error = index.search_in(&index.shards, &[patterns.into()]).unwrap_err();
-    assert!(error.contains("patterns, phrases and ranges exceeds the limit"), "{error}");
+    assert!(error.contains("phrases, ranges and highlights exceeds the limit"), "{error}");
 }
 
 #[test]

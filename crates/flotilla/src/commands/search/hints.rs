@@ -36,9 +36,10 @@ impl SearchArgs {
         let words = Vec::<Word>::deserialize(&index["arguments"]).ok()?;
         let schema = Schema::parse(&Vec::from_iter(words.into_iter().map(|word| word.0))).ok()?;
         if index["documents"] == 0 && rejected == 0 {
-            let kind = if schema.value_type == ValueType::Json { "JSON document" } else { "hash" };
+            let kind =
+                if schema.value_type == ValueType::Json { "JSON documents" } else { "hashes" };
             warn(format!(
-                "no {kind} has a prefix of the index: {}",
+                "the index covers {kind} with the prefixes {}, and there are none",
                 index["definition"]["prefixes"]
             ));
             return None;
@@ -88,9 +89,8 @@ fn name_if_lacking(field: &Field, value_type: ValueType, sample: &[Value]) -> Op
     let similar = contents.into_iter().find_map(|content| similar_name(content, &name));
     let advice = similar.map_or_default(|name| format!(", but one has {name:?}"));
     let field = String::from_utf8_lossy(&field.name);
-    let count = sample.len();
     warn(format!(
-        "the field {field:?} reads {identifier}: no key in a sample of {count} has that{advice}"
+        "the field {field:?} reads {identifier}, which none of the sampled keys has{advice}"
     ));
     Some(())
 }

@@ -130,7 +130,8 @@ impl SearchArgs {
     fn print_table(&self, body: &[u8]) -> Result<(), CommandError> {
         let results = Results::parse(body).context("invalid response")?;
         let shown = results.count();
-        let columns = if self.columns.is_empty() { &self.highlight } else { &self.columns };
+        let marked = self.highlight.iter().filter(|name| !self.columns.contains(name));
+        let columns = &Vec::from_iter(self.columns.iter().chain(marked).cloned());
         if shown > 0 && columns.is_empty() {
             let mut names = results.names();
             let omitted = names.len().saturating_sub(COLUMNS_MAX);

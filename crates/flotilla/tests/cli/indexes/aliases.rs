@@ -93,6 +93,25 @@ fn an_altered_index_keeps_its_aliases_in_backups_and_exports() {
     }
 }
 
+#[test]
+fn an_import_keeps_the_aliases_of_a_replaced_index_and_adds_absent_ones() {
+    let (cluster, mut redis) = with_two_indexes();
+    redis.run("FT.ALIASADD old a");
+    std::fs::write(cluster.path("export"), cluster.run(&["export"]).1).unwrap();
+    redis.run("FT.ALIASDEL old");
+    cluster.run(&words("import export --only-absent"));
+    assert_eq!(redis.run("FT.ALIASLIST a"), list(&["old"]));
+
+    redis.run("FT.ALIASADD live a");
+    redis.run("FT.ALTER a SCHEMA ADD $.n AS n NUMERIC");
+    redis.run("FT.ALIASDEL old");
+    redis.run("FT.CREATE old SCHEMA t TAG");
+    let (code, _, error) = cluster.run(&words("import export"));
+    assert!(code == 1 && error.contains("the alias \"old\" of the index \"a\""), "{error}");
+    assert_eq!(redis.run("FT.ALIASLIST a"), list(&["live"]));
+    redis.assert_error("FT.SEARCH live @n==1", "Unknown field");
+}
+
 const KEYS: i64 = 40;
 const GENERATIONS: u64 = 8;
 

@@ -97,13 +97,13 @@ fn search_names_the_fields_on_which_keys_and_index_disagree() {
     cluster.succeed(&words("index create p --prefix p: price=numeric Name=text"));
     assert_eq!(
         warnings("search p"),
-        "flotilla: no JSON document has a prefix of the index: [\"p:\"]\n"
+        "flotilla: the index covers JSON documents with the prefixes [\"p:\"], and there are none\n"
     );
     store(&cluster, "p:1", r#"{"Name":"Tea","Price":4}"#);
     assert_eq!(warnings("search p coffee"), "");
     assert_eq!(
         warnings("search p @price>0"),
-        "flotilla: the field \"price\" reads $.price: no key in a sample of 1 has that, but one \
+        "flotilla: the field \"price\" reads $.price, which none of the sampled keys has, but one \
          has \"Price\"\n"
     );
     let lacking = "flotilla: no result has \"price\", but one has \"Price\"\n";
@@ -113,6 +113,7 @@ fn search_names_the_fields_on_which_keys_and_index_disagree() {
         warnings("search p tea"),
         "flotilla: the index \"p\" rejects \"p:2\": a value does not fit the NUMERIC field `price`\n"
     );
+    assert!(warnings("index alter p Price=tag").contains("rejects 2 keys"));
 }
 
 #[test]
@@ -126,6 +127,7 @@ fn search_knows_languages_and_typos_and_marks_words() {
         ("Datei", "d1   <i>[Dateien]</i> & Ordner"),
         ("%Ortner%", "d1   <i>Dateien</i> & [Ordner]"),
         ("--text Ortner --fuzzy", "d1   <i>Dateien</i> & [Ordner]"),
+        ("--text Odrner --fuzzy", "d1   <i>Dateien</i> & [Ordner]"),
         ("--text 文件 --language chinese", "d2   [文件]系统"),
     ] {
         let table = cluster.succeed(&words(&format!("search d {line} --highlight t --table")));

@@ -65,16 +65,28 @@ fn indexes_of_another_cluster_are_copied_whole() {
 #[test]
 fn follow_ends_with_the_last_indexes() {
     let [source, cluster] = [indexed_cluster(), TestCluster::small()];
+    let mut redis = Redis::at(source.redis_address());
+    for line in ["FT.CREATE kept SCHEMA t TAG", "FT.ALIASADD moved kept", "FT.ALIASADD gone kept"] {
+        redis.run(line);
+    }
     let mut follower = spawn(&cluster, &format!("redis://{} --follow", source.redis_address()));
     let mut message = String::new();
     BufReader::new(follower.stderr.as_mut().expect("piped")).read_line(&mut message).expect("read");
     assert!(message.starts_with("Following"), "{message}");
-    let mut redis = Redis::at(source.redis_address());
+    let mut target = Redis::at(cluster.redis_address());
+    // It would end if its index were created again.
+    assert_eq!(target.run("FT.ALIASADD own kept"), Value::Line("OK".into()));
     for line in ["FT.DROPINDEX shop", "FT.DROPINDEX \u{fe}", "FT.CREATE shop SCHEMA n NUMERIC"] {
         redis.run(line);
     }
+    redis.run("FT.ALIASUPDATE moved shop");
+    redis.run("FT.ALIASDEL gone");
     assert_outcome(interrupt(follower), 0, "");
-    assert_eq!(Redis::at(cluster.redis_address()).run("FT._LIST"), redis.run("FT._LIST"));
+    assert_eq!(target.run("FT._LIST"), redis.run("FT._LIST"));
+    for (index, alias) in [("kept", "own"), ("shop", "moved")] {
+        let aliases = target.run(&format!("FT.ALIASLIST {index}"));
+        assert_eq!(aliases, Value::Array(vec![Value::bulk(alias)]));
+    }
     assert_eq!(definition(&cluster, 0, "shop"), definition(&source, 0, "shop"));
 }
 

@@ -245,7 +245,7 @@ impl Page<'_> {
     fn narrow_by_facets(&mut self) -> anyhow::Result<String> {
         const FACETS: &str = "document.getElementById('facets').innerText";
         self.go("data?index=bikes&q=trails+|+%25comute%25")?;
-        self.wait_text(LIST_RESULT, "9 results in bikes; no search finds the 1 rejected")?;
+        self.wait_text(LIST_RESULT, "9 results in bikes; 1 rejected key not searched")?;
         let marks =
             "[...new Set([...document.querySelectorAll('mark')].map((own) => own.innerText))]";
         self.wait_text(&format!("{marks}.sort().join()"), "commute,trail")?;

@@ -10,8 +10,10 @@ import { POLL_MS, failureOf, request } from "./requests.js";
 
 const ROWS_MAX = 1000;
 
-/** The watch that runs. @type {{ db: string, prefix: string, stop: AbortController } | null} */
+/** Stops the watch that runs. @type {AbortController | null} */
 let running = null;
+/** The database and the prefix whose changes are shown, as JSON. */
+let placeOfRows = "";
 /** The changes since it began. */
 let changes = 0;
 let isOpened = false;
@@ -40,24 +42,27 @@ export function listenToChanges() {
   byId("watch").addEventListener("click", () => (running ? stop() : followForm(true)));
 }
 
-/** A watch that runs always has the database and the prefix of the form. @param {boolean} mustRun */
+/** The rows, and a watch that runs, always have the database and the prefix of the form. @param {boolean} mustRun */
 function followForm(mustRun) {
   const { db, prefix } = placeInForm();
   keepAddress("changes", [["db", db], ["prefix", prefix]]);
   showPrefixes("changes", db);
-  if (running ? running.db === db && running.prefix === prefix : !mustRun) return;
-  running?.stop.abort();
-  running = { db, prefix, stop: new AbortController() };
+  const place = JSON.stringify([db, prefix]);
+  if (place === placeOfRows && (running || !mustRun)) return;
+  placeOfRows = place;
   changes = 0;
   byId("change-rows").replaceChildren();
   addRows([]);
+  if (!running && !mustRun) return;
+  running?.abort();
+  running = new AbortController();
   byId("watch").textContent = "Stop";
   showMessage("watch-result", "connecting …");
-  watch(db, prefix, running.stop.signal);
+  watch(db, prefix, running.signal);
 }
 
 function stop() {
-  running?.stop.abort();
+  running?.abort();
   running = null;
   byId("watch").textContent = "Watch";
   showMessage("watch-result", "stopped");
@@ -88,7 +93,8 @@ async function watch(db, prefix, signal) {
       const failure = failureOf(error);
       if (signal.aborted) return;
       if (failure.status === 410) [from, note] = ["", `${note.split("; ")[0]}; some changes were missed`];
-      showMessage("watch-result", `${failure.message}; retrying`, "bad");
+      const isDenied = failure.status === 403;
+      showMessage("watch-result", isDenied ? failure.message : `${failure.message}; retrying`, "bad");
     }
     await new Promise((resolve) => setTimeout(resolve, POLL_MS));
   }

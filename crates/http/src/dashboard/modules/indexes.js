@@ -41,7 +41,9 @@ class IndexForm {
     const submit = (/** @type {Event} */ event) => {
       event.preventDefault();
       const earlier = this.isActive() ? shown.search : null;
-      showSearch({ index: earlier?.index ?? name, q: input.value, sort: sort.value, filters: earlier?.filters ?? [] });
+      showSearch({ index: name, q: input.value, sort: sort.value, filters: earlier?.filters ?? [] });
+      // The status shows neither new fields nor aliases.
+      loadIndexes();
     };
     this.element.addEventListener("submit", submit);
     sort.addEventListener("change", submit);
@@ -121,7 +123,7 @@ export async function loadIndexes() {
     /** @type {{ indexes: Index[] }} */
     const { indexes } = await requestJson(`v1/indexes?db=${shown.db}&timeout=${serverTimeout()}`);
     if (!isLast()) return;
-    showMessage("index-result", indexes.length === 0 ? "This database has no index. FT.CREATE or PUT /v1/indexes/NAME creates one." : "");
+    showMessage("index-result", indexes.length === 0 ? "This database has no index that you may search. FT.CREATE or PUT /v1/indexes/NAME creates one." : "");
     showIndexes(indexes);
     showIndexStatus();
     markActiveIndex();

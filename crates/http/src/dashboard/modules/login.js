@@ -15,6 +15,8 @@ export function listenToLogin() {
   });
   byId("logout").addEventListener("click", () => {
     sessionStorage.removeItem(TOKEN);
+    // The next user may have other prefixes.
+    history.replaceState(null, "", location.hash.split("?")[0] || "#");
     location.reload();
   });
   // A link cannot send the token.

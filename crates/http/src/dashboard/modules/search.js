@@ -53,7 +53,7 @@ function loaderOf(db, search, offset) {
     const { total, results, rejected, facets = {} } = JSON.parse(found.text);
     const exact = jsonMembers(jsonMember(jsonTokens(found.text), "results") ?? []);
     const range = results.length > 0 && results.length < total ? `, ${offset + 1} to ${offset + results.length} are shown` : "";
-    const lacking = rejected ? `; no search finds the ${formatNumber(rejected)} rejected` : "";
+    const lacking = rejected ? `; ${count(rejected, "rejected key")} not searched` : "";
     return {
       heads: search.sort ? ["key", "content"] : ["key", "content", "score"],
       rows: results.map((hit, at) => hitRow(hit, jsonMember(exact[at][1], "document"))),
@@ -83,7 +83,8 @@ async function find(db, { index, q, sort, filters }, offset) {
   const send = async (/** @type {object} */ body) =>
     (await request(url, { method: "POST", body: JSON.stringify(body), signal: AbortSignal.timeout(SEARCH_TIMEOUT_MS) })).text();
   try {
-    return { text: await send({ ...plain, ...extras }), note: "" };
+    const omitted = namesOf("tag").length - FACETS_MAX;
+    return { text: await send({ ...plain, ...extras }), note: omitted > 0 ? `; no facets for ${count(omitted, "further tag field")}` : "" };
   } catch (error) {
     const { status, message } = failureOf(error);
     if (status !== 400 && status !== 413) throw error;

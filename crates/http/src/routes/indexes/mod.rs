@@ -83,7 +83,8 @@ pub(super) async fn put(
         Err(Error::Exists) => match searcher.load(request.space, index.name.clone()).await {
             Ok(existing) if definition::is_same(&existing.schema, &index.schema) => StatusCode::OK,
             Ok(existing) if existing.alias.is_some() => {
-                let detail = "an alias with this name leads to another definition: delete it first";
+                let target = IndexStatus::name_of(&existing.name);
+                let detail = format!("this is an alias of {target:?}: choose another name");
                 return Err(Problem::new(ErrorCode::NameTaken, detail));
             }
             Ok(_) | Err(Error::Absent(_)) => return Err(problem(Error::Exists)),

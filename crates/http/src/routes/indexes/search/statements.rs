@@ -15,6 +15,7 @@ use std::time::Duration;
 const WINDOW_MIN: usize = 100;
 /// With `fuzzy`, a word of so many characters may have one typo, and two.
 const CHARACTERS_FOR_TYPOS: [usize; 2] = [4, 9];
+const SWAP_WEIGHT: f64 = 0.5;
 
 pub(super) struct Translator<'a> {
     pub(super) parameters: &'a Parameters,
@@ -118,6 +119,11 @@ impl<'a> Translator<'a> {
             let typos = CHARACTERS_FOR_TYPOS.iter().filter(|least| length >= **least).count();
             if self.parameters.fuzzy == Some(true) && typos > 0 && length <= FUZZY_CHARACTERS_MAX {
                 names.push(format!("{0}$w{position}{0}", "%".repeat(typos)));
+                // A query counts a swap as two typos, but a person makes it as easily as one.
+                for (at, swapped) in swaps_of(&word).filter(|_| typos == 1).enumerate() {
+                    names.push(format!("($w{position}_{at})=>{{$weight: {SWAP_WEIGHT}}}"));
+                    pairs.extend([format!("w{position}_{at}").into(), swapped.into()]);
+                }
             }
             pairs.extend([format!("w{position}").into(), word.into()]);
         }
@@ -186,5 +192,15 @@ fn pack(numbers: &[f64], format: &VectorFormat) -> Result<Vec<u8>, Problem> {
             format!("the vector has {count} numbers, but its field has {dimensions} dimensions")
         };
         Problem::new(ErrorCode::BadQuery, detail)
+    })
+}
+
+/// The other words that result if two neighboring characters change places.
+fn swaps_of(word: &str) -> impl Iterator<Item = String> + use<> {
+    let characters = Vec::from_iter(word.chars());
+    (1..characters.len()).filter_map(move |at| {
+        let mut swapped = characters.clone();
+        swapped.swap(at - 1, at);
+        (swapped != characters).then(|| String::from_iter(swapped))
     })
 }

@@ -31,9 +31,16 @@ impl Migration<'_> {
     ) -> anyhow::Result<Vec<String>> {
         let client = self.args.target.client();
         let cluster = ClusterIndexes { client, retry_for: self.args.retry_for };
-        for index in &self.indexes {
-            if self.args.follow && !present.contains(index) {
-                cluster.remove(index).await?;
+        // `write_index` replaces an index that has changed, and moves its aliases.
+        for old in self.indexes.iter().filter(|_| self.args.follow) {
+            let of_database = || present.iter().filter(|index| index.space == old.space);
+            if !of_database().any(|index| index.name == old.name) {
+                cluster.remove(old).await?;
+            }
+            for alias in &old.aliases {
+                if !of_database().any(|index| index.aliases.contains(alias)) {
+                    cluster.remove_alias(old.space, alias).await?;
+                }
             }
         }
         self.indexes.retain(|index| present.contains(index));
