@@ -1,7 +1,8 @@
 //! Requests per second in the last five minutes, for the charts of the dashboard (`GET /v1/stats`).
 //!
 //! Each sample is the difference between the [`Totals`] of all threads and those of the last
-//! sample, divided by the time between them. Percentiles are interpolated from the buckets of the histograms.
+//! sample, divided by the time between them. Percentiles are interpolated from the buckets of
+//! the histograms.
 
 use crate::metrics::Totals;
 use bytes::Bytes;

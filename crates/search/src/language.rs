@@ -110,9 +110,9 @@ impl Language {
     }
 }
 
-/// In Turkish, the capital of `ı` is `I`, so the lower case of a word may have lost that letter. The
-/// stemmer needs it, and the nearest other vowel tells where it belongs. All spellings of a word
-/// get the same result.
+/// In Turkish, the capital of `ı` is `I`, so the lower case of a word may have lost that letter.
+/// The stemmer needs it, and the nearest other vowel tells where it belongs. All spellings of a
+/// word get the same result.
 fn harmonize(word: &str) -> String {
     let word = word.replace(DOTTED_I, "i").replace('ı', "i");
     let is_other_vowel = |letter: &char| "aoueöü".contains(*letter);

@@ -18,7 +18,8 @@ use flotilla_types::{
 };
 use std::ops::Deref;
 
-/// In one database, with their aliases. Clients that create indexes at the same time can exceed it by their number.
+/// In one database, with their aliases. Clients that create indexes at the same time can exceed it
+/// by their number.
 const INDEXES_MAX: u64 = 1_000;
 const PAGE_BYTES: u32 = 256 << 10;
 

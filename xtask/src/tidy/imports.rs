@@ -67,7 +67,7 @@ const DEPENDENCIES: &[(&str, &str)] = &[
     (
         "flotilla",
         "types allocator api storage client protocol commands local-cluster state-machine input \
-         node host config load runtime server console backup transfer",
+         node host config load runtime server console backup transfer json search",
     ),
     (
         "fuzzing",

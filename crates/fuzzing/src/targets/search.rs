@@ -143,7 +143,8 @@ pub(super) fn query_seeds() -> Vec<Vec<u8>> {
         "run* | (@w:\"running foxes\" -@t:{x|*c|\"\"}) ~fox=>{$weight: 2}\nWITHSCORES",
         "@n:[(0 +inf] @n!=3 -ismissing(@n) @g:[1 2 3 km]\nSORTBY\nn\nDESC\nLIMIT\n0\n5",
         "(@t:{$p})=>[KNN 3 @v $v AS d]\nPARAMS\n4\np\na\nv\nabcd\nRETURN\n4\nd\n$.w\nAS\nx",
-        "%runing% | %%fox%% \"running foxes\"\nLANGUAGE\ngerman\nHIGHLIGHT\nSUMMARIZE\nLEN\n1\nFRAGS\n2",
+        "%runing% | %%fox%% \"running foxes\"\nLANGUAGE\ngerman\n\
+         HIGHLIGHT\nSUMMARIZE\nLEN\n1\nFRAGS\n2",
         "@v:[VECTOR_RANGE 2 $v]=>{$YIELD_DISTANCE_AS: d}\nPARAMS\n2\nv\nabcd\nDIALECT\n2",
     ];
     seeds.map(Vec::from).into()
@@ -161,7 +162,8 @@ pub(super) fn stems(input: &[u8]) {
 pub(super) fn stem_seeds() -> Vec<Vec<u8>> {
     let seeds = [
         "Dateien größeren bibliothèques l'été canciones informações İstanbul'dakiler kitapları",
-        "tiedostoissa fájlokban bhfuinneog mempermainkan nejkrásnějšími najpiękniejszych gražiausių",
+        "tiedostoissa fájlokban bhfuinneog mempermainkan nejkrásnějšími",
+        "najpiękniejszych gražiausių",
         "файлами её красивейшими найкращими најлепшим",
         "αρχείων αντιθετε ισαμε καθεστώτων γιαγιάδες",
         "والمكتبات فاستخدمناها کتاب‌هایشان געשריבענע գրքերից",

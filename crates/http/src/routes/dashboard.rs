@@ -11,7 +11,9 @@ const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; i
 const SCRIPT_TYPE: &str = "text/javascript; charset=utf-8";
 
 macro_rules! modules {
-    ($($name:literal),*) => { &[$(($name, include_str!(concat!("../dashboard/modules/", $name)))),*] };
+    ($($name:literal),*) => {
+        &[$(($name, include_str!(concat!("../dashboard/modules/", $name)))),*]
+    };
 }
 
 /// The names and texts of the files that the script imports.

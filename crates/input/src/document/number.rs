@@ -51,7 +51,8 @@ pub(super) fn to_json(text: &str, marks: Marks) -> anyhow::Result<String> {
         let example = if mark == DecimalMark::Comma { "-0,5" } else { "-0.5" };
         bail!(
             "`{}` is not a plain number such as 1234, {example} or 1e6: correct or empty it, name \
-             it with --empty-value if it stands for none, or remove --number-field to store strings",
+             it with --empty-value if it stands for none, or remove --number-field to store \
+             strings",
             shown()
         );
     };

@@ -139,7 +139,10 @@ fn an_alias_moves_under_writes_and_a_failover_and_no_search_fails_or_mixes() {
             let Value::Array(reply) = reply else { panic!("{reply:?}") };
             let is_of = |generation: u64| {
                 let prefix = format!("g{generation}:");
-                let has_prefix = |key: &Value| matches!(key, Value::Bulk(key) if key.starts_with(prefix.as_bytes()));
+                let has_prefix = |key: &Value| match key {
+                    Value::Bulk(key) => key.starts_with(prefix.as_bytes()),
+                    _ => false,
+                };
                 reply[0] == Value::Integer(KEYS) && reply[1..].iter().all(has_prefix)
             };
             assert!((earliest..=present.load(SeqCst) + 1).any(is_of), "{earliest}: {reply:?}");

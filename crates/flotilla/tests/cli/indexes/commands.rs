@@ -111,7 +111,8 @@ fn search_names_the_fields_on_which_keys_and_index_disagree() {
     store(&cluster, "p:2", "\u{feff}{\"Name\":\"Tea\",\"price\":\"n/a\"}");
     assert_eq!(
         warnings("search p tea"),
-        "flotilla: the index \"p\" rejects \"p:2\": a value does not fit the NUMERIC field `price`\n"
+        "flotilla: the index \"p\" rejects \"p:2\": a value does not fit the NUMERIC field \
+         `price`\n"
     );
     assert!(warnings("index alter p Price=tag").contains("rejects 2 keys"));
 }
