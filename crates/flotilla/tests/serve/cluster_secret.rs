@@ -47,8 +47,9 @@ fn wait_for_nodes(spec: &NodeSpec, count: usize) {
     assert!(settled.is_ok(), "{settled:?}: {}", spec.output_tail());
 }
 
+/// Reads all of it, because further lines can follow the text at once.
 fn wait_for_output(spec: &NodeSpec, text: &str) {
-    wait_for(text, || spec.output_tail().contains(text).then_some(()));
+    wait_for(text, || fs::read_to_string(&spec.output).ok()?.contains(text).then_some(()));
 }
 
 fn wipe(spec: &NodeSpec) {
