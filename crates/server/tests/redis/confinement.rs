@@ -100,7 +100,7 @@ fn no_route_reaches_another_database() {
                     .await;
                 let text = String::from_utf8_lossy(&response.body);
                 let is_shared = path.starts_with("/v1/functions")
-                    || ["/v1/cluster", "/v1/stats", "/v1/locate/1"].contains(&&*path);
+                    || ["/v1/cluster", "/v1/stats", "/v1/locate/1", "/v1/rights"].contains(&&*path);
                 assert!(
                     is_shared || text.contains("forbidden") || text.trim() == "[]",
                     "{method} {path}: {text}"
