@@ -56,6 +56,9 @@ impl Json {
         }
         let mut last = &self.selected;
         while let Some(earlier) = last.0.get() {
+            if earlier.matches.len() == matches.len() {
+                work.spend(matches.len() / COMPARISONS_PER_STEP)?;
+            }
             if earlier.matches == matches {
                 return Ok(&earlier.values);
             }

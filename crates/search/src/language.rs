@@ -97,7 +97,10 @@ impl Language {
         };
         let stemmer = Stemmer::new(algorithm);
         let stem = match algorithm {
-            Algorithm::Turkish => stemmer.stem(&harmonize(word)).replace('ı', "i").into(),
+            // The capital of `ı` is `I`, whose lower case here is `i`.
+            Algorithm::Turkish => {
+                stemmer.stem(&word.replace(DOTTED_I, "i")).replace('ı', "i").into()
+            }
             _ => stemmer.stem(word),
         };
         if stem.is_empty() { Cow::Borrowed(word) } else { stem }
@@ -108,20 +111,6 @@ impl Language {
         let is_short = self == Language::ENGLISH && word.len() < STORED_ENGLISH_BYTES_MIN;
         if is_short { Cow::Borrowed(word) } else { self.stem(word) }
     }
-}
-
-/// In Turkish, the capital of `ı` is `I`, so the lower case of a word may have lost that letter.
-/// The stemmer needs it, and the nearest other vowel tells where it belongs. All spellings of a
-/// word get the same result.
-fn harmonize(word: &str) -> String {
-    let word = word.replace(DOTTED_I, "i").replace('ı', "i");
-    let is_other_vowel = |letter: &char| "aoueöü".contains(*letter);
-    let restore = |(at, letter): (usize, char)| {
-        let mut others = word[at..].chars().chain(word[..at].chars().rev());
-        let is_back = letter == 'i' && matches!(others.find(is_other_vowel), Some('a' | 'o' | 'u'));
-        if is_back { 'ı' } else { letter }
-    };
-    word.char_indices().map(restore).collect()
 }
 
 impl Stem {

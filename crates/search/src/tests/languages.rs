@@ -21,8 +21,8 @@ fn a_word_finds_its_forms_in_the_language_of_the_index() {
     french.assert_finds("", &[("vies", "a b"), ("or", "c"), ("cheval", "d")]);
     let russian = index_of("LANGUAGE russian", &["Файлы", "с файлами", "ёлки"]);
     russian.assert_finds("", &[("файл", "a b"), ("елка", "c")]);
-    let turkish = index_of("LANGUAGE turkish", &["İstanbul", "kitaplar", "Işıklar", "KAPI"]);
-    turkish.assert_finds("", &[("istanbul", "a"), ("kitap", "b"), ("ışık", "c"), ("kapı", "d")]);
+    let turkish = index_of("LANGUAGE turkish", &["İstanbul", "kitaplar", "Işıklar", "okuldaki"]);
+    turkish.assert_finds("", &[("istanbul", "a"), ("kitap", "b"), ("ışık", "c"), ("okul", "d")]);
     index_of("LANGUAGE german STOPWORDS 1 die", &["Datei"]).assert_finds("", &[("die Datei", "a")]);
 }
 

@@ -7,7 +7,6 @@ use anyhow::Context;
 use flotilla_api::ErrorCode;
 use flotilla_api::printable::escape;
 use flotilla_input::Index;
-use std::collections::BTreeSet;
 
 impl Import {
     /// Replaces an index that has the same name and another definition, which deletes no key and
@@ -15,14 +14,17 @@ impl Import {
     pub(crate) async fn write_index(&mut self, index: &Index) -> anyhow::Result<()> {
         let context = || format!("cannot create the index \"{}\"", escape(&index.name));
         let cluster = ClusterIndexes { client: self.plan.client(), retry_for: self.plan.retry_for };
-        let mut aliases = BTreeSet::from_iter(index.aliases.iter().cloned());
+        let mut aliases = index.aliases.clone();
         let mut response = cluster.create(index).await.with_context(context)?;
         if has_code(&response, ErrorCode::NameTaken) {
             if self.plan.only_absent {
                 self.count.skipped += 1;
                 return Ok(());
             }
-            aliases.extend(cluster.aliases_of(index).await.with_context(context)?);
+            // Applications use these, so they come first.
+            let present = cluster.aliases_of(index).await.with_context(context)?;
+            aliases.retain(|alias| !present.contains(alias));
+            aliases.splice(..0, present);
             cluster.remove(index).await.with_context(context)?;
             response = cluster.create(index).await.with_context(context)?;
         }

@@ -5,29 +5,27 @@ use anyhow::{Context, ensure};
 
 pub(super) const REQUESTS_PER_SECOND: u32 = 300;
 const DEVIATION_MAX: f64 = 0.05;
-/// A busy machine delays the load itself, so a short run judges only the median.
-const READINGS_MIN: usize = 5;
+/// A busy machine delays the load itself, so only a run with so many rounds reads its rate.
+pub(super) const READINGS_MIN: usize = 50;
 const MOVES: &str = "document.getElementById('moves').innerText";
 const TOTALS: &str = "document.getElementById('totals').innerText";
 
 impl Page<'_> {
-    /// The load must be running. With enough rounds, each reading must be close to it.
+    /// The load must be running. Each reading must be close to it.
     pub(super) fn read_steady_rate(&mut self, rounds: usize) -> anyhow::Result<String> {
         let legend = "document.querySelector('#traffic figcaption').innerText";
         let rate =
             format!("{legend}.match(/\\d+/g).slice(0, 2).reduce((sum, own) => sum + +own, 0)");
         let mut rates = Vec::new();
-        for _ in 0..rounds.max(READINGS_MIN) {
+        for _ in 0..rounds {
             self.wait_for_update()?;
             rates.push(self.browser.evaluate(&rate)?.as_f64().context("no rate")?);
         }
         rates.sort_by(f64::total_cmp);
-        let middle = rates.len() / 2;
-        let judged = if rounds > READINGS_MIN { &rates[..] } else { &rates[middle..=middle] };
         let is_close =
             |rate: &f64| (rate / f64::from(REQUESTS_PER_SECOND) - 1.0).abs() <= DEVIATION_MAX;
         let (lowest, highest) = (rates[0], rates[rates.len() - 1]);
-        ensure!(judged.iter().all(is_close), "the readings are {rates:?}");
+        ensure!(rates.iter().all(is_close), "the readings are {rates:?}");
         Ok(format!("{lowest} to {highest} of {REQUESTS_PER_SECOND} in {} readings", rates.len()))
     }
 

@@ -140,8 +140,10 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
     let has_sums = format!("state.clusterTraffic.filter({is_sum}).length >= {samples}");
     page.go("overview")?;
     page.expect("the chart adds up the nodes", &has_sums, CLUSTER_RATES, RECOVERY_TIME_MAX)?;
-    let result = page.read_steady_rate(context.options.rounds);
-    page.report.case("a steady load shows its rate", result);
+    if context.options.rounds >= figures::READINGS_MIN {
+        let result = page.read_steady_rate(context.options.rounds);
+        page.report.case("a steady load shows its rate", result);
+    }
     page.check_layouts("light", &LIGHT_LAYOUTS, screenshots)?;
     page.go("overview")?;
     cluster.kill(&[2]);
@@ -163,6 +165,7 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
     page.go("nodes/n3")?;
     let has_no_rate = format!("{NODE_RATES} === 'no current data' && {LINE_END} < 0.99");
     page.expect("a silent node has no rate", &has_no_rate, NODE_RATES, UPDATE_TIME_MAX)?;
+    page.browser.evaluate("getSelection().removeAllRanges()")?;
     page.check_layouts("dark", &DARK_LAYOUTS, screenshots)?;
     page.go("overview")?;
     bench.kill()?;

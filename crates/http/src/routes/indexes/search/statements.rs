@@ -16,6 +16,8 @@ const WINDOW_MIN: usize = 100;
 /// With `fuzzy`, a word of so many characters may have one typo, and two.
 const CHARACTERS_FOR_TYPOS: [usize; 2] = [4, 9];
 const SWAP_WEIGHT: f64 = 0.5;
+/// Each swap is a condition, and a query has a limit on those.
+const WORDS_WITH_SWAPS_MAX: usize = 64;
 
 pub(super) struct Translator<'a> {
     pub(super) parameters: &'a Parameters,
@@ -112,15 +114,17 @@ impl<'a> Translator<'a> {
     fn by_text(&self) -> QueryText {
         let Some(text) = self.parameters.text() else { return self.by_filter() };
         let (mut names, mut pairs) = (Vec::new(), Vec::new());
-        for (position, word) in self.index.schema.words_of(text.as_bytes()).into_iter().enumerate()
-        {
+        let words = self.index.schema.words_of(text.as_bytes());
+        let has_swaps = words.len() <= WORDS_WITH_SWAPS_MAX;
+        for (position, word) in words.into_iter().enumerate() {
             names.push(format!("$w{position}"));
             let length = word.chars().count();
             let typos = CHARACTERS_FOR_TYPOS.iter().filter(|least| length >= **least).count();
             if self.parameters.fuzzy == Some(true) && typos > 0 && length <= FUZZY_CHARACTERS_MAX {
                 names.push(format!("{0}$w{position}{0}", "%".repeat(typos)));
                 // A query counts a swap as two typos, but a person makes it as easily as one.
-                for (at, swapped) in swaps_of(&word).filter(|_| typos == 1).enumerate() {
+                for (at, swapped) in swaps_of(&word).filter(|_| has_swaps && typos == 1).enumerate()
+                {
                     names.push(format!("($w{position}_{at})=>{{$weight: {SWAP_WEIGHT}}}"));
                     pairs.extend([format!("w{position}_{at}").into(), swapped.into()]);
                 }
