@@ -23,6 +23,10 @@ pub enum Growth {
     Grown,
 }
 
+/// The workload does not count what Redis clients write. With smaller shards, their data would
+/// need about a hundred splits, which take longer than the time for convergence.
+const SHARD_BYTES_WITH_CLIENTS_MIN: u64 = 4 << 10;
+
 /// Returns whether the seed is one of them, and then changes its scenario.
 pub(crate) fn adapt(seed: u64, scenario: &mut Scenario) -> bool {
     // The incidents of `unsure` need fixed members.
@@ -43,7 +47,10 @@ pub(crate) fn adapt(seed: u64, scenario: &mut Scenario) -> bool {
         scenario.late_hosts = scenario.hosts - 3;
     }
     let workload = &scenario.workload;
-    let bytes_max = workload.value_bytes_max as u64 + u64::from(workload.cold_keys) * 30;
+    let mut bytes_max = workload.value_bytes_max as u64 + u64::from(workload.cold_keys) * 30;
+    if scenario.family == Family::Networks {
+        bytes_max = bytes_max.max(SHARD_BYTES_WITH_CLIENTS_MIN);
+    }
     let merge_delay = Duration::from_millis(rng.between(1_000, 5_000));
     let rules =
         ShardRules { bytes_max, merge_delay, spread_delay: SPREAD_DELAY, ..ShardRules::default() };
