@@ -97,7 +97,7 @@ mod tests {
     fn a_text_is_converted_only_if_it_can_mean_one_number() {
         use DecimalMark::{Comma, Point};
         let all = [Marks::Point, Marks::Either, Marks::Declared(Point), Marks::Declared(Comma)];
-        // `?` asks for the flag, and `!` is no number.
+        // `?` asks for the flag, and `!` is not a number.
         for (text, expected) in [
             ("4,50", "? 4.50 ! 4.50"),
             ("4.5", "4.5 4.5 4.5 !"),

@@ -180,7 +180,7 @@ impl Search<'_> {
             if position > 0 {
                 printer.add(TEXT_SEPARATOR)?;
             }
-            // Stopwords and punctuation are no words, but must be passed too.
+            // Stopwords and punctuation are not words, but scanning them takes time too.
             meter.spend(text.len());
             meter.check()?;
             let marks = marks::find(self, field, text, fields.language(), meter)?;

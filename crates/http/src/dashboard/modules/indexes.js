@@ -103,7 +103,7 @@ class IndexForm {
   }
 }
 
-/** The node escapes a key that is not UTF-8. Such a name would open another key, so it is no link. @param {string} name */
+/** The node escapes a key that is not UTF-8. Such a name would open another key, so it is not a link. @param {string} name */
 const rejectedKey = (name) => (name.includes("\\x") ? name : keyLink(encoder.encode(name)));
 
 /** @type {IndexForm[]} */
