@@ -14,17 +14,23 @@ impl Import {
     pub(crate) async fn write_index(&mut self, index: &Index) -> anyhow::Result<()> {
         let context = || format!("cannot create the index \"{}\"", escape(&index.name));
         let cluster = ClusterIndexes { client: self.plan.client(), retry_for: self.plan.retry_for };
-        let mut aliases = index.aliases.clone();
         let mut response = cluster.create(index).await.with_context(context)?;
         if has_code(&response, ErrorCode::NameTaken) {
             if self.plan.only_absent {
                 self.count.skipped += 1;
                 return Ok(());
             }
-            // Applications use these, so they come first.
+            // Aliases end with their index. After an interruption, a second run could restore only
+            // those of the input.
             let present = cluster.aliases_of(index).await.with_context(context)?;
-            aliases.retain(|alias| !present.contains(alias));
-            aliases.splice(..0, present);
+            if let Some(alias) = present.iter().find(|alias| !index.aliases.contains(alias)) {
+                let reason = format!(
+                    "replacing it would delete its alias \"{}\": move or delete that first",
+                    escape(alias)
+                );
+                self.left_out.push(indexes::left_out(index.space, &index.name, reason));
+                return Ok(());
+            }
             cluster.remove(index).await.with_context(context)?;
             response = cluster.create(index).await.with_context(context)?;
         }
@@ -39,16 +45,16 @@ impl Import {
                 return Ok(());
             }
         }
-        for alias in aliases {
-            if self.plan.only_absent && cluster.has_name(index.space, &alias).await? {
+        for alias in &index.aliases {
+            if self.plan.only_absent && cluster.has_name(index.space, alias).await? {
                 continue;
             }
-            match cluster.set_alias(&alias, index).await.with_context(context)?.into_success() {
+            match cluster.set_alias(alias, index).await.with_context(context)?.into_success() {
                 Ok(_) => {}
                 Err(error) if error.is_temporary() => return Err(error).with_context(context),
                 Err(error) => self.left_out.push(format!(
                     "the alias \"{}\" of {}",
-                    escape(&alias),
+                    escape(alias),
                     indexes::left_out(index.space, &index.name, error)
                 )),
             }

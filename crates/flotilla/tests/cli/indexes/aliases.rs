@@ -94,7 +94,7 @@ fn an_altered_index_keeps_its_aliases_in_backups_and_exports() {
 }
 
 #[test]
-fn an_import_keeps_the_aliases_of_a_replaced_index_and_adds_absent_ones() {
+fn an_import_deletes_no_alias_and_adds_absent_ones() {
     let (cluster, mut redis) = with_two_indexes();
     redis.run("FT.ALIASADD old a");
     std::fs::write(cluster.path("export"), cluster.run(&["export"]).1).unwrap();
@@ -104,12 +104,16 @@ fn an_import_keeps_the_aliases_of_a_replaced_index_and_adds_absent_ones() {
 
     redis.run("FT.ALIASADD live a");
     redis.run("FT.ALTER a SCHEMA ADD $.n AS n NUMERIC");
+    let (code, _, error) = cluster.run(&words("import export"));
+    assert!(code == 1 && error.contains("would delete its alias \"live\""), "{error}");
+    assert_eq!(found(&call(&cluster, "GET /v1/indexes/live/search?q=@n==1", "").1), "1 a:1");
+
+    redis.run("FT.ALIASDEL live");
     redis.run("FT.ALIASDEL old");
     redis.run("FT.CREATE old SCHEMA t TAG");
     let (code, _, error) = cluster.run(&words("import export"));
     assert!(code == 1 && error.contains("the alias \"old\" of the index \"a\""), "{error}");
-    assert_eq!(redis.run("FT.ALIASLIST a"), list(&["live"]));
-    redis.assert_error("FT.SEARCH live @n==1", "Unknown field");
+    redis.assert_error("FT.SEARCH a @n==1", "Unknown field");
 }
 
 const KEYS: i64 = 40;

@@ -74,7 +74,7 @@ fn follow_ends_with_the_last_indexes() {
     BufReader::new(follower.stderr.as_mut().expect("piped")).read_line(&mut message).expect("read");
     assert!(message.starts_with("Following"), "{message}");
     let mut target = Redis::at(cluster.redis_address());
-    // It would end if its index were created again.
+    // With this alias, the import would refuse to create the index again.
     assert_eq!(target.run("FT.ALIASADD own kept"), Value::Line("OK".into()));
     for line in ["FT.DROPINDEX shop", "FT.DROPINDEX \u{fe}", "FT.CREATE shop SCHEMA n NUMERIC"] {
         redis.run(line);
